@@ -18,20 +18,20 @@ import json
 import statistics
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import aiomqtt
 import psycopg
-from aiohttp import web
 
 from bench.common import node_red
 from bench.common.brokers import command_process, other_broker
 from bench.common.environment import environment
 from bench.common.process import free_ports, run
 from bench.common.servers import LOOPBACK, PostgresServer
+from bench.common.webhooks import webhook_receiver
 from cluster.client import connect
 
 IN_FLIGHT = 100
@@ -54,26 +54,14 @@ class Endpoint:
         self.numbers: list[int] = []
         self.arrived = asyncio.Event()
 
-    async def handle(self, request: web.BaseRequest) -> web.Response:
-        document = json.loads(await request.read())
+    def record(self, document: dict[str, Any]) -> None:
         self.numbers.append(document.get("attributes", document)["n"])
         self.arrived.set()
-        return web.Response(status=204)
 
     async def wait_for(self, count: int) -> None:
         while len(self.numbers) < count:
             self.arrived.clear()
             await self.arrived.wait()
-
-    @contextlib.asynccontextmanager
-    async def serving(self) -> AsyncIterator[str]:
-        runner = web.ServerRunner(web.Server(self.handle, access_log=None))
-        await runner.setup()
-        try:
-            await web.TCPSite(runner, LOOPBACK, 0, backlog=1024).start()
-            yield f"http://{LOOPBACK}:{runner.addresses[0][1]}/"
-        finally:
-            await runner.cleanup()
 
 
 async def repeated(measure: Callable[[int], Awaitable[float]], count: int, runs: int) -> list[float]:
@@ -114,7 +102,7 @@ def flow(port: int, url: str) -> list[dict[str, object]]:
 async def webhooks(folder: Path, command: str, count: int, runs: int) -> Rates:
     endpoint, port, rates = Endpoint(), free_ports(1), {}
     (folder / "secret").write_bytes(base64.b64encode(bytes(range(32))))
-    async with endpoint.serving() as url:
+    async with webhook_receiver(endpoint.record) as url:
         hook = {"url": url, "secret_file": str(folder / "secret")}
         sinks = {
             "ordered": {"filter": "topic == 'ordered'", "webhook": hook},

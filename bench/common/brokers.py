@@ -4,34 +4,49 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import getpass
 import json
 import os
 import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench.common.process import free_ports, process_tree
+from bench.common.process import free_ports
 
 START_S = 60.0
 HEARTBEAT_S = 0.35
 """Kittiwake's status shows a process's counters within this time."""
+KITTIWAKE = (sys.executable, "-m", "actors.cli")
 ACTIVEMQ = Path("/usr/share/activemq")
 THIS_CHECKOUT = Path(__file__).resolve().parents[2]
+SAVING_MOSQUITTO = """\
+listener {port} 127.0.0.1
+allow_anonymous true
+user {user}
+persistence true
+autosave_on_changes true
+autosave_interval 1
+"""
+
+
+class SliceStatus(NamedTuple):
+    pids: list[int]
+    """The processes of Kittiwake's slices, each once. The first accepts the connections."""
+    batches: int
+    """How many batches of publications have been matched so far."""
 
 
 class RunningBroker(NamedTuple):
-    """A broker's client port and data-path processes. The first pid is the process that accepts connections."""
-
     port: int
     pids: list[int]
-    all_pids: list[int]
-    """Every process of the broker. For Kittiwake, these include the coordinator, the launcher and Ray's processes."""
-    batches: Callable[[], Awaitable[int]] | None = None
-    """Returns how many batches of publications Kittiwake has matched so far; None for other brokers."""
+    """The processes on the data path at the start, each once. The first accepts the connections."""
+    root_pid: int
+    """The ancestor of all the broker's processes. For Kittiwake, these include Ray's, the web server and the sinks."""
+    slices: Callable[[], Awaitable[SliceStatus]] | None = None
+    """Returns the current status of Kittiwake's slices; None for other brokers."""
 
 
 def command_of(name: str, port: int = 0) -> list[str] | None:
@@ -51,11 +66,19 @@ def command_of(name: str, port: int = 0) -> list[str] | None:
 
 
 @contextlib.asynccontextmanager
-async def other_broker(name: str, directory: str) -> AsyncIterator[RunningBroker]:
-    """Run an installed broker. Raises RuntimeError if it exits early, or TimeoutError if its port stays closed."""
+async def other_broker(name: str, directory: str, *, saves: bool = False) -> AsyncIterator[RunningBroker]:
+    """Run an installed broker. Raises RuntimeError if it exits early, or TimeoutError if its port stays closed.
+
+    Args:
+        saves: Make Mosquitto write its database to the directory after every change.
+    """
     port = free_ports(1)
     command = command_of(name, port)
     assert command is not None, f"{name} is not installed"
+    if saves:
+        settings = Path(directory, "mosquitto.conf")
+        settings.write_text(SAVING_MOSQUITTO.format(port=port, user=getpass.getuser()))
+        command = [command[0], "-c", str(settings)]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             async with asyncio.timeout(START_S):
@@ -63,7 +86,7 @@ async def other_broker(name: str, directory: str) -> AsyncIterator[RunningBroker
                     if process.poll() is not None:
                         raise RuntimeError(f"{' '.join(command)} has ended with status {process.returncode}")
                     await asyncio.sleep(0.05)
-            yield RunningBroker(port, [process.pid], [process.pid])
+            yield RunningBroker(port, [process.pid], process.pid)
         finally:
             process.kill()
 
@@ -79,51 +102,54 @@ async def _is_open(port: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def own_broker(
-    directory: str, gather_ms: int, checkout: Path = THIS_CHECKOUT, stores: str = "none", **mqtt: Any
+    command: str, directory: str, gather_ms: int | None = None, checkout: Path = THIS_CHECKOUT, **sections: Any
 ) -> AsyncIterator[RunningBroker]:
-    """Run a checkout's Kittiwake with one process per layer. Raises RuntimeError if it exits.
+    """Run a checkout's `kittiwake up` or `kittiwake edge` with its default placement. Raises RuntimeError if it exits.
 
     Args:
-        stores: Which publications it writes to the matched output: "none", "matched" or "all".
-        mqtt: Keys of the configuration's section `mqtt`.
+        gather_ms: The setting `flow.gather_ms`; None leaves the checkout's default.
+        sections: Top-level keys of the configuration.
     """
     from bench.common.load import PATIENT
 
-    script = Path(__file__).with_name("checkout_broker.py")
-    settings = tempfile.mkdtemp(dir=directory), str(gather_ms), str(PATIENT.role_lost_ms), stores, json.dumps(mqtt)
-    with subprocess.Popen(
-        [sys.executable, "-P", script, *settings],
-        cwd=checkout,
-        env=os.environ | {"PYTHONPATH": str(checkout.resolve())},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    ) as process:
+    port = free_ports(1)
+    sections["mqtt"] = sections.get("mqtt", {}) | {"port": port}
+    if gather_ms is not None:
+        sections["flow"] = {"gather_ms": gather_ms}
+    if command == "up":
+        sections |= {"web": {"port": 0}, "timing": {"role_lost_ms": PATIENT.role_lost_ms}}
 
-        async def members() -> list[dict[str, Any]]:
-            assert process.stdout is not None
-            if not (line := await asyncio.to_thread(process.stdout.readline)):
-                raise RuntimeError(f"the broker of {checkout} has ended with status {process.wait()}")
-            return sorted(json.loads(line)["members"], key=lambda row: row["layer"] != "connection_point")
+    async def slices() -> SliceStatus:
+        await asyncio.sleep(HEARTBEAT_S)
+        # The checkout's own command asks, because another version's coordinator may not understand this one.
+        words = [*KITTIWAKE, "status", "--json", "--config", str(Path(directory, "config.yaml"))]
+        done = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True, **inside(checkout))
+        if not done.stdout:
+            raise RuntimeError(f"the broker of {checkout} has no status: {done.stderr}")
+        rows = sorted(json.loads(done.stdout)["members"], key=lambda row: row["layer"] != "connection_point")
+        batches = sum(row.get("counters", {}).get("batches", 0) for row in rows if row["layer"] == "access_point")
+        return SliceStatus(list(dict.fromkeys(row["pid"] for row in rows if "pid" in row)), batches)
 
-        async def batches() -> int:
-            assert process.stdin is not None
-            await asyncio.sleep(HEARTBEAT_S)
-            os.write(process.stdin.fileno(), b"\n")
-            return sum(row["counters"]["batches"] for row in await members() if row["layer"] == "access_point")
+    async with command_process(command, directory, checkout, **sections) as (process, _):
+        pids = (await slices()).pids if command == "up" else [process.pid]
+        yield RunningBroker(port, pids, process.pid, slices)
 
-        rows = await members()
-        port, pids = int(rows[0]["mqtt_address"].rpartition(":")[2]), [row["pid"] for row in rows]
-        yield RunningBroker(port, pids, sorted({*pids, *process_tree(process.pid)}), batches)
+
+def inside(checkout: Path) -> dict[str, Any]:
+    """Return the `subprocess` options with which Python imports this checkout's packages."""
+    paths = [str(checkout.resolve()), *filter(None, [os.environ.get("PYTHONPATH")])]
+    return {"cwd": checkout, "env": os.environ | {"PYTHONPATH": os.pathsep.join(paths)}}
 
 
 @contextlib.asynccontextmanager
 async def command_process(
-    command: str, directory: str, **sections: Any
+    command: str, directory: str, checkout: Path | None = None, **sections: Any
 ) -> AsyncIterator[tuple[subprocess.Popen[bytes], str]]:
     """Run `kittiwake edge` or `kittiwake up` on free ports, and yield the process and its URL once it is ready.
 
     Args:
         directory: The data directory, which also gets the configuration `config.yaml` and the log `stderr`.
+        checkout: The checkout whose command runs, if not the one that Python finds.
         sections: Top-level keys of the configuration.
 
     Raises:
@@ -132,8 +158,9 @@ async def command_process(
     free = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"port": 0}}
     path, log = Path(directory, "config.yaml"), Path(directory, "stderr")
     path.write_text(json.dumps({"data_directory": directory, **free, **sections}))
-    words = [sys.executable, "-m", "actors.cli", command, "--config", str(path)]
-    with log.open("ab") as errors, subprocess.Popen(words, stdout=subprocess.PIPE, stderr=errors) as process:
+    words = [*KITTIWAKE, command, "--config", str(path)]
+    place = {} if checkout is None else inside(checkout)
+    with log.open("ab") as errors, subprocess.Popen(words, stdout=subprocess.PIPE, stderr=errors, **place) as process:
         try:
             assert process.stdout is not None
             if not (line := await asyncio.wait_for(asyncio.to_thread(process.stdout.readline), START_S)):
@@ -142,12 +169,3 @@ async def command_process(
         finally:
             process.terminate()
             await asyncio.to_thread(process.wait)
-
-
-@contextlib.asynccontextmanager
-async def edge_broker(directory: str, gather_ms: int, **mqtt: Any) -> AsyncIterator[RunningBroker]:
-    """Run `kittiwake edge` without an upstream. Raises RuntimeError if it exits."""
-    port = free_ports(1)
-    sections = {"mqtt": mqtt | {"port": port}, "flow": {"gather_ms": gather_ms}}
-    async with command_process("edge", tempfile.mkdtemp(dir=directory), **sections) as (process, _):
-        yield RunningBroker(port, [process.pid], [process.pid])

@@ -108,6 +108,28 @@ class KittiwakeClient(MosquittoClient):
     FILTERS = True
 
 
+class RangeTopicClient(MosquittoClient):
+    """An MQTT 3.1.1 client that replaces content filters by topics: one topic level names the range of the value."""
+
+    FILTERS = True
+    RANGE = 100
+    """The number of values in each range. Subscriber N receives range N."""
+
+    def subscription(self, condition: str) -> bytes:
+        return mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(f"{TOPIC}/{self.name.rpartition('-')[2]}/#") + b"\0")
+
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        return mqtt_packet(PUBLISH, mqtt_text(f"{TOPIC}/{no2 // self.RANGE}/{self.name}") + payload)
+
+
+class LoginClient(MosquittoClient):
+    """An MQTT 3.1.1 client whose name is also its user name and its secret."""
+
+    def login(self) -> bytes:
+        super().login()
+        return mqtt_packet(CONNECT, mqtt_text("MQTT") + bytes([4, 0xC2, 0, 0]) + 3 * mqtt_text(self.name))
+
+
 class PersistentClient(DeviceClient):
     """MQTT 3.1.1 with a persistent session, which publishes and subscribes with QoS 1."""
 

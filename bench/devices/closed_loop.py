@@ -21,7 +21,8 @@ from bench.devices.measuring import Observed
 class ClosedLoop:
     """One publisher and its subscribers. Each subscriber must receive exactly the current payload, once."""
 
-    def __init__(self, kind: type[DeviceClient], subscribers: int) -> None:
+    def __init__(self, kind: type[DeviceClient], subscribers: int, pause_s: float = 0) -> None:
+        self._pause_s = pause_s
         self.publisher = kind("device-0")
         self.publisher.on_acknowledged = self._check_complete
         self.subscribers = [kind(f"subscriber-{n}", take=partial(self._received, n)) for n in range(subscribers)]
@@ -60,12 +61,14 @@ class ClosedLoop:
                     await self._complete.wait()
             except TimeoutError:
                 break
+            if self._pause_s:
+                await asyncio.sleep(self._pause_s)
         expected = sent * len(self.subscribers)
         return Observed(sent, expected, sorted(self._latencies_s), self._wrong, self.publisher.unacknowledged)
 
 
-async def _closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pipe: Connection) -> None:
-    clients = ClosedLoop(kind, subscribers)
+async def _closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pause_s: float, pipe: Connection) -> None:
+    clients = ClosedLoop(kind, subscribers, pause_s)
     await connect_all([clients.publisher, *clients.subscribers], port)
     await asyncio.gather(*(client.request(client.subscription("")) for client in clients.subscribers))
     gc.disable()
@@ -74,10 +77,10 @@ async def _closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pi
         pipe.send(await clients.run_for(seconds))
 
 
-def closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pipe: Connection) -> None:
+def closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pause_s: float, pipe: Connection) -> None:
     """Run the closed-loop load generator, controlled through `pipe`.
 
     It sends None once connected. For each duration that it receives, it publishes that long and replies with an
-    `Observed`. It exits on None.
+    `Observed`. It exits on None. It waits `pause_s` between two messages.
     """
-    run(_closed_loop(kind, port, subscribers, pipe))
+    run(_closed_loop(kind, port, subscribers, pause_s, pipe))

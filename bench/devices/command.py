@@ -6,13 +6,15 @@
     uv run python -m bench.devices --storing --rates 5000 --seconds 10 --beside     # the cost of `output.all`
     uv run python -m bench.devices --split 100 --rates 5000 --seconds 10 --beside   # 100 readings in a message
     uv run python -m bench.devices --table --baseline ../older-checkout             # the scenarios of `table.py`
+    uv run python -m bench.devices --table busy lone --brokers edge --seconds 3     # a short run, for tuning
 
 One client subscribes to all readings with QoS 0. With `--filters N`, N clients each subscribe to a range of values.
 Kittiwake and ActiveMQ filter in the broker. With Mosquitto and NATS, the subscribers filter, all in one Python process.
 Each installed broker is warmed up and then measured at increasing rates until it falls behind.
 
     cpu_us          CPU time per publication of the broker, its connection process and the subscribers;
-                    "broker" is the four layers, and "all" adds the coordinator, the launcher and Ray's processes
+                    "broker" is the four layers, and "all" is every process that `kittiwake up` starts, and itself
+    split           whether the slices have left their shared process; `slice_processes` counts their processes
     batch           the mean number of publications that Kittiwake handled together
     delay_ms        latency from the scheduled send time; devices send up to 2 ms late
     missing, wrong  lost readings; duplicated or misrouted readings
@@ -31,10 +33,12 @@ import asyncio
 import contextlib
 import sys
 import tempfile
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from typing import Any
 
 from actors.listener.open_files import allow_open_files
-from bench.common.brokers import RunningBroker, command_of, edge_broker, other_broker, own_broker
+from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show
 from bench.common.process import rss_mb
@@ -42,8 +46,7 @@ from bench.common.workers import Workers
 from bench.devices.clients import TOPIC, ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate
-from bench.devices.table import SCENARIO_NAMES, run_table
-from cluster.config import Flow
+from bench.devices.table import BROKERS, SCENARIO_NAMES, run_table
 
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
 GOAL_MS = 20
@@ -93,23 +96,27 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
             continue
         async with other_broker(name, directory) as broker:
             found[name] = await load(broker, OTHERS[name], options)
+
+    def start(
+        command: str, checkout: Path = THIS_CHECKOUT, **sections: Any
+    ) -> AbstractAsyncContextManager[RunningBroker]:
+        return own_broker(command, tempfile.mkdtemp(dir=directory), options.gather_ms, checkout, **sections)
+
+    command = "edge" if options.edge else "up"
     if options.baseline:
-        async with own_broker(directory, options.gather_ms, options.baseline) as broker:
+        async with start("up", options.baseline) as broker:
             found["baseline"] = await load(broker, KittiwakeClient, options)
-    async with (edge_broker if options.edge else own_broker)(directory, options.gather_ms) as broker:
+    async with start(command) as broker:
         found["kittiwake"] = await load(broker, KittiwakeClient, options)
     if options.split:
-        rules = [{"topic": f"{TOPIC}/#", "split": True}]
-        async with (edge_broker if options.edge else own_broker)(
-            directory, options.gather_ms, payloads=rules
-        ) as broker:
+        async with start(command, mqtt={"payloads": [{"topic": f"{TOPIC}/#", "split": True}]}) as broker:
             found["split"] = await load(broker, KittiwakeClient, options, options.split)
         for rate, own in found["split"]["rates"].items():
             if (single := found["kittiwake"]["rates"].get(rate)) and single["cpu_us"]["broker"]:
                 times = round(own["cpu_us"]["broker"] / single["cpu_us"]["broker"], 2)
                 own["cpu_times"] = {"single_messages": times, "goal_at_most": SPLIT_GOAL}
     for stores in ("matched", "all") if options.storing else ():
-        async with own_broker(directory, options.gather_ms, stores=stores) as broker:
+        async with start("up", output={"path": "output", "all": stores == "all"}) as broker:
             found[f"storing {stores}"] = await load(broker, KittiwakeClient, options)
     for rate, own in found["storing all"]["rates"].items() if options.storing else ():
         others = {"no_output": found["kittiwake"]["rates"], "matched_only": found["storing matched"]["rates"]}
@@ -136,7 +143,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--beside", nargs="*", choices=list(OTHERS), default=["mosquitto"], help="brokers to compare with"
     )
-    parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
+    parser.add_argument("--gather-ms", type=int, help="Kittiwake's flow.gather_ms")
     parser.add_argument("--edge", action="store_true", help="measure `kittiwake edge` instead of a cluster")
     parser.add_argument("--storing", action="store_true", help="also measure with an output, and with output.all")
     parser.add_argument("--split", type=int, default=0, metavar="N", help="also send N readings in each message")
@@ -144,6 +151,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--table", nargs="*", choices=SCENARIO_NAMES, help="run these fixed scenarios instead (default: all of them)"
     )
+    parser.add_argument("--brokers", nargs="+", choices=BROKERS, help="with --table, only these (default: all)")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     options.rates = sorted(options.rates or [options.clients])
@@ -152,7 +160,11 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     if options.split and (options.filters or not 2 <= options.split <= SPLIT_MAX):
         raise SystemExit(f"bench.devices: --split takes 2 to {SPLIT_MAX} readings, and no --filters")
     if options.edge and options.table is not None:
-        raise SystemExit("bench.devices: --table measures a cluster, not an edge")
+        raise SystemExit("bench.devices: with --table, select the edge by --brokers edge")
+    if options.brokers and options.table is None:
+        raise SystemExit("bench.devices: --brokers needs --table")
+    if "baseline" in (options.brokers or ()) and not options.baseline:
+        raise SystemExit("bench.devices: the broker `baseline` needs --baseline")
     if options.baseline and not (options.baseline / "actors").is_dir():
         raise SystemExit(f"bench.devices: {options.baseline} is not a checkout of Kittiwake")
     return options

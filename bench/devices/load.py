@@ -110,11 +110,15 @@ class DeviceTally:
 async def _subscribers(kind: type[DeviceClient], port: int, filters: int, pipe: Connection) -> None:
     tally = DeviceTally(is_filtered=kind.FILTERS)
     count = max(filters, 1)
-    for number in range(count):
+
+    async def subscribe(number: int) -> None:
         wanted = range(VALUES * number // count, VALUES * (number + 1) // count)
         client = kind(f"subscriber-{number}", take=partial(tally.take, wanted))
         await client.connect(port)
         await client.request(client.subscription(f"no2 >= {wanted.start} and no2 < {wanted.stop}" if filters else ""))
+
+    for begin in range(0, count, CONNECTING):
+        await asyncio.gather(*map(subscribe, range(begin, min(begin + CONNECTING, count))))
     gc.disable()
     pipe.send(None)
     while (expected := await asyncio.to_thread(pipe.recv)) is not None:

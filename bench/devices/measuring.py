@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, NamedTuple
 
-from bench.common.brokers import RunningBroker
-from bench.common.process import cpu_s, started_at
+from bench.common.brokers import RunningBroker, SliceStatus
+from bench.common.process import process_tree
 from bench.common.workers import Workers
+from bench.throttle import processor_s
+
+SAMPLE_S = 0.25
+"""How often the CPU time is read, so that a process that exits is still counted."""
 
 BrokerResults = dict[str, Any]
 
@@ -24,29 +30,62 @@ class Observed(NamedTuple):
     unacknowledged: int
 
 
+@contextlib.asynccontextmanager
+async def cpu_time(pids: Callable[[], Iterable[int]]) -> AsyncIterator[dict[int, float]]:
+    """Measure the CPU seconds of each process during the block, also of those that start or exit in it."""
+    used: dict[int, float] = {}
+
+    def read(pids: Iterable[int]) -> dict[int, float]:
+        found = {}
+        for pid in pids:
+            with contextlib.suppress(OSError):  # the process has exited
+                found[pid] = processor_s(pid)
+        return found
+
+    async def sample() -> None:
+        while True:
+            await asyncio.sleep(SAMPLE_S)
+            latest.update(read(before))
+
+    before = read(pids())
+    latest = dict(before)
+    sampling = asyncio.create_task(sample())
+    try:
+        yield used
+    finally:
+        sampling.cancel()
+    latest |= read(pids())
+    used.update({pid: seconds - before.get(pid, 0) for pid, seconds in latest.items()})
+
+
 async def measured(
     broker: RunningBroker, subscriber_pid: int, phase: Callable[[], Awaitable[Observed]]
 ) -> BrokerResults:
     """Run a phase of load, and return its results."""
+    unknown = SliceStatus(broker.pids, 0)
+    before = await broker.slices() if broker.slices else unknown
+    async with cpu_time(lambda: [subscriber_pid, *process_tree(broker.root_pid)]) as used_s:
+        seen = await phase()
+    after = await broker.slices() if broker.slices else unknown
     groups = {
-        "broker": broker.pids,
-        "connections": broker.pids[:1],
-        "subscribers": [subscriber_pid],
-        "all": list(filter(started_at, broker.all_pids)),
+        "broker": {*before.pids, *after.pids},
+        "connections": {before.pids[0], after.pids[0]},
+        "subscribers": {subscriber_pid},
+        "all": used_s.keys() - {subscriber_pid},
     }
-    batches_before = await broker.batches() if broker.batches else 0
-    before = {name: sum(map(cpu_s, pids)) for name, pids in groups.items()}
-    seen = await phase()
-    used = {name: sum(map(cpu_s, pids)) - before[name] for name, pids in groups.items()}
-    batches = await broker.batches() - batches_before if broker.batches else 0
+    used = {name: sum(used_s.get(pid, 0) for pid in pids) for name, pids in groups.items()}
+    batches = after.batches - before.batches
+    has_moved = after.pids != before.pids  # a slice that moves restarts its counters
     delays = seen.latencies_s
     return {
         "publications": seen.publications,
         "missing": max(seen.deliveries - len(delays), 0) + seen.unacknowledged,
         "wrong": seen.wrong,
-        "cpu_us": {name: round(used_s / seen.deliveries * 1e6, 1) for name, used_s in used.items()},
-        "delay_ms": {f"p{part}": round(1e3 * delays[len(delays) * part // 100], 1) for part in (50, 99) if delays},
-        "batch": round(seen.publications / batches, 1) if batches else None,
+        "cpu_us": {name: round(seconds / seen.deliveries * 1e6, 1) for name, seconds in used.items()},
+        "delay_ms": {f"p{part}": round(1e3 * delays[len(delays) * part // 100], 2) for part in (50, 99) if delays},
+        "batch": round(seen.publications / batches, 1) if batches > 0 and not has_moved else None,
+        "slice_processes": len(after.pids),
+        "split": len(after.pids) > len(broker.pids),
     }
 
 

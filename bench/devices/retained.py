@@ -122,7 +122,10 @@ async def _devices(port: int, topics: Sequence[str], messages_each: int) -> list
     return clients
 
 
-async def _measure(ports: Sequence[int], pids: Sequence[int], options: argparse.Namespace) -> dict[str, Any]:
+async def measure_broker(
+    ports: Sequence[int], pids: Sequence[int], options: argparse.Namespace, all_pids: Sequence[int] = ()
+) -> dict[str, Any]:
+    """Measure each scenario's CPU time in the processes `pids`, and as "all_cpu_ms" in `all_pids`."""
     topics = [f"home/d{number}/state" for number in range(options.retained)]
     await _retain(ports, topics)
     wanted = topics[:: options.retained // options.subscriptions][: options.subscriptions]
@@ -139,17 +142,20 @@ async def _measure(ports: Sequence[int], pids: Sequence[int], options: argparse.
     for name, scenario in scenarios.items():
         if name in expected and not options.devices:
             continue
-        used, wrong = [], 0
+        used, used_by_all, wrong = [], [], 0
         for _ in range(1 + options.runs):
-            before = _cpu_ms(pids)
+            all_before, before = _cpu_ms(all_pids), _cpu_ms(pids)
             clients = await scenario()
             used.append(round(_cpu_ms(pids) - before, 1))
+            used_by_all.append(round(_cpu_ms(all_pids) - all_before, 1))
             wrong += sorted(topic for one in clients for topic in one.topics) != sorted(expected.get(name, wanted))
             for client in clients:
                 client.writer.close()
             await _until_idle(pids)
         del used[0]
         results[name] = {"cpu_ms": statistics.median(used), "range_ms": [min(used), max(used)], "wrong": wrong}
+        if all_pids:
+            results[name]["all_cpu_ms"] = statistics.median(used_by_all[1:])
     return results
 
 
@@ -179,7 +185,7 @@ async def _kittiwake(directory: str, connection_points: int) -> AsyncIterator[tu
     )
     async with launch(config) as broker:
         ports = [int(address.rpartition(":")[2]) for address in broker.mqtt_addresses]
-        yield ports, [row["pid"] for row in (await broker.status())["members"]]
+        yield ports, list({row["pid"] for row in (await broker.status())["members"]})
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, dict[str, Any]]:
@@ -188,9 +194,9 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, dict
         print("bench.devices.retained: mosquitto is not installed; skipping it")
     else:
         async with other_broker("mosquitto", directory) as other:
-            found["mosquitto"] = await _measure([other.port], other.pids, options)
+            found["mosquitto"] = await measure_broker([other.port], other.pids, options)
     async with _kittiwake(directory, options.connection_points) as (ports, pids):
-        found["kittiwake"] = await _measure(ports, pids, options)
+        found["kittiwake"] = await measure_broker(ports, pids, options)
     for name, theirs in found.get("mosquitto", {}).items():
         own = found["kittiwake"][name]
         own["times_mosquitto"] = round(own["cpu_ms"] / theirs["cpu_ms"], 1) if theirs["cpu_ms"] else None

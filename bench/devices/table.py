@@ -1,7 +1,7 @@
-"""Fixed MQTT scenarios that compare Kittiwake's CPU time per delivery with Mosquitto's: `bench.devices --table`.
+"""Fixed MQTT scenarios that compare Kittiwake with Mosquitto and with another checkout: `bench.devices --table`.
 
 Each scenario starts each broker afresh, warms it up and measures it, so no sessions are left from an earlier scenario.
-Mosquitto runs with its default settings, and writes nothing to disk.
+`mosquitto` has its default settings, and writes nothing to disk; `mosquitto-saving` saves after every change.
 """
 
 from __future__ import annotations
@@ -10,20 +10,34 @@ import argparse
 import asyncio
 import contextlib
 import json
+import statistics
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple
+from pathlib import Path
+from typing import Any, NamedTuple
 
-from bench.common.brokers import RunningBroker, command_of, other_broker, own_broker
+from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
+from bench.common.process import process_tree
 from bench.common.workers import Workers
-from bench.devices import retained
-from bench.devices.clients import DeviceClient, MosquittoClient, PersistentClient
+from bench.devices import fleet, retained
+from bench.devices.clients import (
+    DeviceClient,
+    KittiwakeClient,
+    LoginClient,
+    MosquittoClient,
+    PersistentClient,
+    RangeTopicClient,
+)
 from bench.devices.closed_loop import closed_loop
+from bench.devices.goals import OWN, Results, goal_rows, ratio
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate, one_at_a_time
+from bench.edge import footprint
+
+BROKERS = ("mosquitto", "mosquitto-saving", "baseline", *OWN)
 
 
 class DeviceScenario(NamedTuple):
@@ -36,6 +50,10 @@ class DeviceScenario(NamedTuple):
     """
     rate: int = 0
     """Publications per second; 0 for one message at a time."""
+    pause_s: float = 0
+    """With one message at a time, the pause after each."""
+    filters: int = 0
+    """The number of subscribers, each with a content filter; 0 for one that receives everything."""
 
 
 SCENARIOS = {
@@ -44,13 +62,19 @@ SCENARIOS = {
     "fan-out": DeviceScenario("one message to 1,000 subscribers", MosquittoClient, 1000),
     "persistent": DeviceScenario("QoS 1, persistent sessions, one message at a time", PersistentClient, 1),
     "persistent-busy": DeviceScenario("QoS 1, 500 persistent sessions, 2,000 a second", PersistentClient, 500, 2000),
+    "lone": DeviceScenario("a lone message every 10 ms", MosquittoClient, 1, pause_s=0.01),
+    "filters": DeviceScenario("1,000 content filters, 2,000 a second", KittiwakeClient, 5000, 2000, filters=1000),
+    "fleet": DeviceScenario("logins, a condition, a sink and the output, 1,000 a second", LoginClient, 1000, 1000),
 }
 RETAINED = "retained"
+IDLE = "idle"
+IDLE_S = 8.0
+STARTS = 3
 RETAINED_TITLE = "subscribing to 2,000 of 24,000 retained topics"
-SCENARIO_NAMES = [*SCENARIOS, RETAINED]
+SCENARIO_NAMES = [*SCENARIOS, RETAINED, IDLE]
 COLUMNS = (
     *("scenario", "broker", "layers, µs", "times Mosquitto", "all processes, µs", "times Mosquitto"),
-    *("p50, ms", "p99, ms", "batch", "missing", "wrong"),
+    *("p50, ms", "p99, ms", "batch", "missing", "wrong", "split"),
 )
 
 
@@ -59,86 +83,158 @@ async def run_scenario(
 ) -> BrokerResults:
     """Connect a scenario's clients, warm the broker up, and measure it. Errors during the warm-up count too."""
     workers = Workers()
-    phase: Callable[[float], Awaitable[BrokerResults]]
+    phase: Callable[..., Awaitable[BrokerResults]]
     try:
         if scenario.rate:
-            workers.start("subscribers", subscribers, scenario.kind, broker.port, 0)
+            workers.start("subscribers", subscribers, scenario.kind, broker.port, scenario.filters)
             workers.start("devices", devices, scenario.kind, broker.port, scenario.clients, 0)
-            phase = partial(at_rate, workers, broker, scenario.rate)
+            phase = partial(at_rate, workers, rate=scenario.rate)
             warm_up_s = max(warm_up_s, scenario.clients / scenario.rate)  # every device publishes at least once
         else:
-            workers.start("clients", closed_loop, scenario.kind, broker.port, scenario.clients)
-            phase = partial(one_at_a_time, workers, broker)
+            workers.start("clients", closed_loop, scenario.kind, broker.port, scenario.clients, scenario.pause_s)
+            phase = partial(one_at_a_time, workers)
         for name in workers.pids:
             await workers.receive(name)
-        warm_up, results = await phase(warm_up_s), await phase(seconds)
+        warm_up = await phase(broker._replace(slices=None), seconds=warm_up_s)
+        results = await phase(broker, seconds=seconds)
         for name in workers.pids:
             workers.send(name, None)
     finally:
         await asyncio.to_thread(workers.close)
+    results["warm_up_publications"] = warm_up["publications"]
     return results | {key: warm_up[key] + results[key] for key in ("missing", "wrong")}
 
 
-async def _compare(scenario: DeviceScenario, options: argparse.Namespace, directory: str) -> dict[str, BrokerResults]:
-    brokers = {"mosquitto": other_broker("mosquitto", directory)}
-    if options.baseline:
-        brokers["baseline"] = own_broker(directory, options.gather_ms, options.baseline)
-    brokers["kittiwake"] = own_broker(directory, options.gather_ms)
-    found: dict[str, BrokerResults] = {}
-    for name, starting in brokers.items():
-        async with starting as broker:
-            own = found[name] = await run_scenario(
-                broker, scenario, options.seconds, options.warm_up or options.seconds / 2
-            )
-        peer_us = found["mosquitto"]["cpu_us"]["broker"]
-        own["times_mosquitto"] = {
-            key: round(own["cpu_us"][key] / peer_us, 1) if peer_us else None for key in ("broker", "all")
-        }
-    return found
+def _takes_part(broker: str, name: str) -> bool:
+    if broker == "mosquitto-saving":
+        return name.startswith("persistent")
+    if broker == "mosquitto":
+        return name not in ("fleet", IDLE)
+    return broker != "baseline" or name != RETAINED  # older versions take minutes
 
 
-async def _compare_retained(directory: str) -> dict[str, BrokerResults]:
-    """Measure each broker's CPU time per topic for one SUBSCRIBE to many retained topics.
+def _command(broker: str, options: argparse.Namespace) -> tuple[str, Path]:
+    return "edge" if broker == "edge" else "up", options.baseline if broker == "baseline" else THIS_CHECKOUT
 
-    No baseline checkout of Kittiwake is measured, because older ones take minutes.
-    """
-    options = argparse.Namespace(retained=24_000, subscriptions=2000, devices=0, connection_points=1, runs=3)
+
+def _start(
+    broker: str, options: argparse.Namespace, directory: str, **sections: Any
+) -> contextlib.AbstractAsyncContextManager[RunningBroker]:
+    if broker.startswith("mosquitto"):
+        return other_broker("mosquitto", directory, saves=broker == "mosquitto-saving")
+    command, checkout = _command(broker, options)
+    return own_broker(command, directory, options.gather_ms, checkout, **sections)
+
+
+async def _measure(name: str, broker: str, options: argparse.Namespace, directory: str) -> BrokerResults:
+    if name == IDLE:
+        return await _measure_idle(*_command(broker, options))
+    if name == RETAINED:
+        async with _start(broker, options, directory) as running:
+            return await _measure_retained(running)
+    scenario, warm_up_s = SCENARIOS[name], options.warm_up or options.seconds / 2
+    if name == "fleet":
+        return await run_fleet(broker, scenario, options, directory, options.warm_up or max(warm_up_s, fleet.WARM_UP_S))
+    if scenario.filters and broker == "mosquitto":
+        scenario = scenario._replace(kind=RangeTopicClient)
+    async with _start(broker, options, directory) as running:
+        return await run_scenario(running, scenario, options.seconds, warm_up_s)
+
+
+async def run_fleet(
+    broker: str, scenario: DeviceScenario, options: argparse.Namespace, directory: str, warm_up_s: float
+) -> BrokerResults:
+    """Run the scenario `fleet`. Its errors include those of the alarms and of the matched output."""
+    from bench.common.webhooks import webhook_receiver  # the load generators import this module, and need no aiohttp
+
+    posted: list[dict[str, Any]] = []
+    async with (
+        webhook_receiver(posted.append) as url,
+        _start(broker, options, directory, **fleet.configure(directory, scenario.clients, url)) as running,
+    ):
+        results = await run_scenario(running, scenario, options.seconds, warm_up_s)
+        phases = results["warm_up_publications"], results["publications"]
+        alarms = await fleet.check_alarms(posted, fleet.expected_alarms(scenario.clients, phases))
+    checks = {"alarms": alarms, "output": fleet.check_output(directory, sum(phases))}
+    errors = {key: results[key] + sum(one[key] for one in checks.values()) for key in ("missing", "wrong")}
+    return results | errors | {"alarms_posted": len(posted), "checks": checks}
+
+
+async def _measure_idle(command: str, checkout: Path) -> BrokerResults:
+    """Return the median time until ready of STARTS starts, and the idle memory after the last."""
+    starts = [await footprint.measure(command, idle_s, checkout=checkout) for idle_s in [0] * (STARTS - 1) + [IDLE_S]]
+    results = starts[-1] | {"ready_s": statistics.median(one["ready_s"] for one in starts)}
+    return {key: round(value, 3) for key, value in results.items()} | {"missing": 0, "wrong": 0}
+
+
+async def _measure_retained(broker: RunningBroker) -> BrokerResults:
+    """Measure the CPU time per topic for one SUBSCRIBE to many retained topics."""
+    options = argparse.Namespace(retained=24_000, subscriptions=2000, devices=0, runs=3)
+    found = await retained.measure_broker([broker.port], broker.pids, options, process_tree(broker.root_pid))
+    pids = (await broker.slices()).pids if broker.slices else broker.pids
+    used_ms = {"broker": found["one_packet"]["cpu_ms"], "all": found["one_packet"]["all_cpu_ms"]}
     return {
-        broker: {
-            "cpu_us": {"broker": round(1e3 * found["one_packet"]["cpu_ms"] / options.subscriptions, 1)},
-            "times_mosquitto": {"broker": found["one_packet"].get("times_mosquitto", 1.0)},
-            "delay_ms": {},
-            "batch": None,
-            "missing": 0,  # a missing message raises TimeoutError
-            "wrong": sum(one["wrong"] for one in found.values()),
-        }
-        for broker, found in (await retained.measure(options, directory)).items()
+        "cpu_us": {key: round(1e3 * value / options.subscriptions, 1) for key, value in used_ms.items()},
+        "delay_ms": {},
+        "batch": None,
+        "missing": 0,  # a missing message raises TimeoutError
+        "wrong": sum(one["wrong"] for one in found.values()),
+        "split": len(pids) > len(broker.pids),
     }
+
+
+def _row(cells: Iterable[object]) -> str:
+    texts = ("" if cell is None else ("no", "yes")[cell] if isinstance(cell, bool) else str(cell) for cell in cells)
+    return f"| {' | '.join(texts)} |"
+
+
+def _head(columns: Sequence[str], left_aligned: int) -> str:
+    return f"{_row(columns)}\n|{'---|' * left_aligned}{'--:|' * (len(columns) - left_aligned)}"
 
 
 def table_row(title: str, broker: str, results: BrokerResults) -> str:
     """Format one broker's results as a Markdown table row with the columns COLUMNS."""
     cpu = [results[column].get(key) for key in ("broker", "all") for column in ("cpu_us", "times_mosquitto")]
     latencies = map(results["delay_ms"].get, ("p50", "p99"))
-    cells = title, broker, *cpu, *latencies, results["batch"], results["missing"], results["wrong"]
-    return f"| {' | '.join('' if cell is None else str(cell) for cell in cells)} |"
+    counts = map(results.get, ("batch", "missing", "wrong"))
+    return _row([title, broker, *cpu, *latencies, *counts, results["split"] if broker == "kittiwake" else None])
+
+
+def _print_tables(results: Results, goals: list[dict[str, Any]]) -> None:
+    if loaded := {name: found for name, found in results.items() if name != IDLE}:
+        print(_head(COLUMNS, 2))
+        for name, found in loaded.items():
+            title = RETAINED_TITLE if name == RETAINED else SCENARIOS[name].title
+            print(*(table_row(title, *one) for one in found.items()), sep="\n")
+    if IDLE in results:
+        columns = "ready_s", "memory_mb", "idle_cpu", "processes"
+        rows = (_row([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
+        print("", _head([IDLE, *columns], 1), *rows, sep="\n")
+    if goals:
+        print("", _head(list(goals[0]), 3), *(_row(goal.values()) for goal in goals), sep="\n")
+    print(f"\n{environment()}")
 
 
 def run_table(options: argparse.Namespace) -> int:
     """Run the chosen scenarios and print the results. Return 1 if Kittiwake lost or misdelivered a message."""
-    if command_of("mosquitto") is None:
+    brokers = options.brokers or [one for one in BROKERS if one != "baseline" or options.baseline]
+    if command_of("mosquitto") is None and any(one.startswith("mosquitto") for one in brokers):
         raise SystemExit("bench.devices: --table compares with mosquitto, which is not installed")
-    if not options.json:
-        print(f"| {' | '.join(COLUMNS)} |\n|---|---|{'--:|' * (len(COLUMNS) - 2)}")
-    results = {}
+    results: Results = {}
     for name in options.table or SCENARIO_NAMES:
-        scenario = SCENARIOS.get(name)
-        with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as data, contextlib.redirect_stdout(sys.stderr):
-            found = results[name] = asyncio.run(
-                _compare(scenario, options, data) if scenario else _compare_retained(data)
-            )
-        if not options.json:
-            title = scenario.title if scenario else RETAINED_TITLE
-            print(*(table_row(title, *one) for one in found.items()), sep="\n", flush=True)
-    print(json.dumps(results | {"environment": environment()}) if options.json else f"\n{environment()}")
-    return int(any(found["kittiwake"]["missing"] or found["kittiwake"]["wrong"] for found in results.values()))
+        found = results[name] = {}
+        for broker in (one for one in brokers if _takes_part(one, name)):
+            with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory:
+                found[broker] = asyncio.run(_measure(name, broker, options, directory))
+            print(name, broker, json.dumps(found[broker]), file=sys.stderr)
+        for broker, own in found.items() if name != IDLE else ():
+            own["times_mosquitto"] = {
+                key: ratio(found, broker, "mosquitto", ("cpu_us", key)) for key in ("broker", "all")
+            }
+    goals = list(goal_rows(results))
+    if options.json:
+        print(json.dumps(results | {"goals": goals, "environment": environment()}))
+    else:
+        _print_tables(results, goals)
+    own_results = [found[broker] for found in results.values() for broker in OWN if broker in found]
+    return int(any(own["missing"] or own["wrong"] for own in own_results))

@@ -20,6 +20,7 @@ import asyncio
 import statistics
 import tempfile
 import time
+from pathlib import Path
 
 import msgspec
 
@@ -35,11 +36,13 @@ GOALS = {"ready_s": 5, "memory_mb": 6}
 CPU_S = 1.0
 
 
-async def measure(command: str, idle_s: float, window_s: float = CPU_S) -> dict[str, float]:
+async def measure(
+    command: str, idle_s: float, window_s: float = CPU_S, checkout: Path | None = None
+) -> dict[str, float]:
     sections = {"output": msgspec.to_builtins(LOCAL_OUTPUT), "web": {"port": 0}} if command == "up" else {}
     with tempfile.TemporaryDirectory(prefix="kittiwake-footprint-") as directory:
         began_s = time.monotonic()
-        async with command_process(command, directory, **sections) as (process, url):
+        async with command_process(command, directory, checkout, **sections) as (process, url):
             async with connect(url) as client:
                 subscription = await client.subscribe("exists n")
                 await client.publish({"n": 1})

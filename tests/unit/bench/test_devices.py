@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import json
 import os
+import subprocess
+import sys
 
 import pytest
 
 from bench.common.brokers import command_of, other_broker
 from bench.common.process import process_tree
-from bench.devices import closed_loop
+from bench.devices import closed_loop, command, fleet, measuring
 from bench.devices.clients import MosquittoClient, PersistentClient
+from bench.devices.goals import goal_rows
 from bench.devices.table import COLUMNS, DeviceScenario, run_scenario, table_row
 
 
@@ -56,3 +61,46 @@ def test_persistent_sessions_on_mosquitto(tmp_path, rate):
     assert results["publications"] >= max(rate // 10, 1)
     row = table_row("small", "mosquitto", results | {"times_mosquitto": {"broker": 1.0, "all": 1.0}})
     assert row.count("|") == len(COLUMNS) + 1
+
+
+def test_a_process_that_starts_during_a_phase_is_counted_once():
+    async def measure():
+        pids = [os.getpid(), os.getpid()]
+        async with contextlib.AsyncExitStack() as stack, measuring.cpu_time(lambda: pids) as used_s:
+            words = [sys.executable, "-S", "-c", "import sys; print(flush=True); sys.stdin.read()"]
+            child = stack.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+            child.stdout.readline()
+            pids.append(child.pid)
+        return used_s, child.pid
+
+    used_s, child = asyncio.run(measure())
+    assert set(used_s) == {os.getpid(), child}
+    assert used_s[child] > 0
+
+
+def test_the_fleet_notices_missing_and_repeated_alarms(monkeypatch):
+    monkeypatch.setattr(fleet, "LAST_S", 0.01)
+    expected = fleet.expected_alarms(10, [300, 300])
+    assert {what for _, what, _ in expected} == {"entered", "left"}
+    posted = [{"attributes": {"key": device, "what": what, "no2": no2}} for device, what, no2 in expected]
+    assert asyncio.run(fleet.check_alarms(posted, expected)).total() == 0
+    assert asyncio.run(fleet.check_alarms(posted[2:] + posted[-1:], expected)) == {"missing": 2, "wrong": 1}
+
+
+def test_goals_count_all_processes_and_skip_what_was_not_measured():
+    def results(all_us, p99_ms):
+        return {"cpu_us": {"broker": 1, "all": all_us}, "delay_ms": {"p99": p99_ms}}
+
+    busy = {"mosquitto": results(10, 1), "baseline": results(60, 8), "kittiwake": results(35, 4)}
+    rows = goal_rows({"busy": busy, "quiet": {"kittiwake": results(35, 4)}})
+    assert [(row["times"], row["kittiwake"], row["met"]) for row in rows] == [
+        ("mosquitto", 3.5, False),
+        ("baseline", 0.5, True),
+    ]
+
+
+@pytest.mark.slow
+def test_the_fleet_scenario_on_the_edge(capsys):
+    small = ["--table", "fleet", "--brokers", "edge", "--seconds", "0.5", "--warm-up", "0.5", "--json"]
+    assert command.main(small) == 0
+    assert json.loads(capsys.readouterr().out)["fleet"]["edge"]["alarms_posted"] > 0
