@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import gc
 import sys
 import time
 from importlib.util import find_spec
@@ -21,6 +20,7 @@ from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.logs import Info, announce, logging_to_stderr, report
+from actors.runtime.garbage import tune_collector
 from actors.startup.run_files import listed_directories, running, running_at
 from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
 from cluster.health import Fault, faults_in, faults_of, verdict_lines
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from actors.startup.run_files import ConfigFile
     from cluster.uplink.reading import Reading
 
-YOUNG_OBJECTS = 20_000
-"""The garbage collector's first threshold, as in the slices of a cluster."""
 
 max_cut_option = click.option(
     "--max-cut",
@@ -148,8 +146,7 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
         await stack.enter_async_context(reloading(config, file, report))
         for warning in await start_warnings(site):
             report(warning)
-        gc.freeze()  # full collections would otherwise scan all modules, and pause every layer at once
-        gc.set_threshold(YOUNG_OBJECTS, 100, 20)
+        tune_collector()
         for endpoint in broker.endpoints:
             click.echo(endpoint)
         ready = f"ready on {broker.url}, data in {short_path(config.directory)}; Ctrl-C ends it"

@@ -37,6 +37,15 @@ class PolledSockets:
         self._poll_reads = poll_reads
         self._loop = asyncio.get_running_loop()
         self._epoll = select.epoll()
+        # Adding an epoll set to another makes the kernel walk all its sockets, which takes 2 ms for 5,000. So the set
+        # stays in an intermediate one, which the event loop always watches, and is only switched on and off there.
+        try:
+            self._switch = select.epoll()
+            self._switch.register(self._epoll, 0)
+        except OSError:
+            self._epoll.close()
+            raise
+        self._loop.add_reader(self._switch.fileno(), self.poll)
         self._numbers: dict[int, int] = {}
         """Connection numbers by file descriptor."""
         self._sockets: dict[int, tuple[int, ClientSocket]] = {}
@@ -75,11 +84,9 @@ class PolledSockets:
 
     def watch(self, is_watched: bool) -> None:
         """Enable or disable reading the polled sockets as soon as data arrives."""
-        if is_watched and not self._is_watched:
-            self._loop.add_reader(self._epoll.fileno(), self.poll)
-        elif self._is_watched and not is_watched:
-            self._loop.remove_reader(self._epoll.fileno())
-        self._is_watched = is_watched
+        if is_watched != self._is_watched:
+            self._switch.modify(self._epoll, select.EPOLLIN if is_watched else 0)
+            self._is_watched = is_watched
 
     def poll(self) -> None:
         """Read the readable sockets once each."""
@@ -112,5 +119,6 @@ class PolledSockets:
         """Return all sockets to the event loop, and close the epoll set."""
         for number in list(self._sockets):
             self.release(number)
-        self.watch(False)
+        self._loop.remove_reader(self._switch.fileno())
+        self._switch.close()
         self._epoll.close()

@@ -2,8 +2,10 @@
 
 shell           feeds events to the state machine and executes its instructions
 idling          decides when a process is idle, and may tick less often
-main_thread     lets the main thread of an idle Ray worker sleep
+main_thread     lets the main thread of a Ray worker sleep
+garbage         keeps the pauses of the garbage collector short
 start           opens the ports and files of a slice or the coordinator, and creates its shell
+host            runs several slices on one event loop
 lanes           the acknowledged links to peers, with reconnection
 handover        passes messages by reference between the slices of one event loop
 following       keeps slices attached to a coordinator that moves

@@ -1,4 +1,4 @@
-"""Lets the main thread of an idle Ray worker sleep.
+"""Lets the main thread of a Ray worker sleep.
 
 That thread only passes actor calls on to the event loop's thread, but it wakes up every 10 ms to run Python's signal
 handlers, and Ray has no setting for this. A signal handler that sleeps suspends these wake-ups. An actor call that
@@ -11,6 +11,10 @@ import _thread
 import signal
 import time
 
+AWAKE_S = 0.005
+"""How long before the tick that starts its next sleep the main thread wakes up, to pass on the calls that wait."""
+DOZE_S = 0.25
+"""How long the main thread of a busy slice sleeps. Its only actor calls start and stop slices."""
 _SIGNAL = signal.SIGURG
 """Ignored by default, and sent only to processes that ask for out-of-band socket data."""
 
@@ -32,6 +36,11 @@ class MainThread:
         if self._may_sleep:
             self._until_s = time.monotonic() + seconds
             _thread.interrupt_main(_SIGNAL)
+
+    def doze(self) -> None:
+        """Start a short sleep, unless a sleep has yet to end."""
+        if self._may_sleep and time.monotonic() > self._until_s:
+            self.sleep(DOZE_S - AWAKE_S)
 
     def _on_signal(self, *_: object) -> None:
         if not self._is_sleeping:  # handlers nest, and a chain of sleeps would hold up actor calls forever

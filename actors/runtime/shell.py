@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -26,10 +27,11 @@ from typing import Protocol
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.runtime.filter_worker import FilterWorker
+from actors.runtime.garbage import collect_while_idle
 from actors.runtime.handover import Handover
 from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
-from actors.runtime.main_thread import main_thread
+from actors.runtime.main_thread import AWAKE_S, main_thread
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
 from actors.runtime.transport import Identity
@@ -85,8 +87,6 @@ from cluster.metrics.measures import Measures
 from cluster.output.errors import FencedError
 
 TICK_S = 0.05
-AWAKE_S = 0.005
-"""How long before an idle process's next tick Ray's main thread wakes up, to pass on the actor calls that wait."""
 TICK_OVERDUE_NS = 200_000_000
 """The time after which a timer tick counts as overdue.
 
@@ -196,7 +196,7 @@ class Shell:
         self._serves_clients = client_address is not None
         self._resting = False
         self._waited_ns = 0
-        self.is_stopped = False
+        self.is_stopped = self._is_closed = False
         self._ticker: asyncio.TimerHandle | None = None
 
     # Lifecycle ---------------------------------------------------------------------------------------------------
@@ -248,9 +248,11 @@ class Shell:
             self._fail(error)
 
     async def stop(self) -> None:
-        """Flush the pending output, then close every port, peer link and file."""
+        """Flush the pending output, then close every port, peer link and file. Idempotent."""
+        if self._is_closed:
+            return
         self._flush()
-        self.is_stopped = True
+        self.is_stopped = self._is_closed = True
         if self._ticker is not None:
             self._ticker.cancel()
         self.clients.close()
@@ -455,9 +457,9 @@ class Shell:
                 self.output.perform(instruction)
             case Persist():
                 self._persist(instruction)
-            case Spawn(peer, incarnation, client_address, node):
+            case Spawn(peer, incarnation, client_address, node, process):
                 assert self.supervisor is not None, "only the coordinator starts processes"
-                self.supervisor.spawn(peer, incarnation, client_address, node)
+                self.supervisor.spawn(peer, incarnation, client_address, node, process)
             case Kill(peer, incarnation, host, pid):
                 assert self.supervisor is not None, "only the coordinator ends processes"
                 self.supervisor.kill(peer, incarnation, host, pid)
@@ -533,12 +535,18 @@ class Shell:
         if self.is_stopped:
             return
         tick_s, idling = TICK_S, self.idling
+        if len(self._handover.inboxes) > 1:  # the slices of one event loop tick together, and so wake it up once
+            tick_s -= math.remainder(time.monotonic(), TICK_S)
         if idling is not None and self._ticked_ns - self._input_ns > IDLE_AFTER_NS and not idling.needs_ticks():
             tick_s, self._idle_ticks = idling.delay_s(time.monotonic()), idle_ticks + 1
             self._handled_ns += round((tick_s - TICK_S) * 1e9)  # the longer wait is no part of a stall
             main_thread.sleep(tick_s - AWAKE_S)
             self.active.clear()
+            if self._serves_clients:
+                collect_while_idle()
         else:
+            if idling is not None and not self._is_coordinator:
+                main_thread.doze()
             self.active.set()
         self._ticker = self._loop.call_later(tick_s, self._tick)
 

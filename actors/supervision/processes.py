@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import gc
 import logging
 import os
 import platform
@@ -17,6 +16,7 @@ from typing import Any
 import ray
 
 from actors.logs import write_summaries
+from actors.runtime.garbage import tune_collector
 from cluster.config import Config
 from cluster.config.machines import processes_fitting
 from cluster.messages import Node
@@ -76,12 +76,8 @@ def prepare_process(*, carries_data: bool = True) -> None:
     _take_normal_priority()
     # The event loop needs the GIL back after each system call, and would wait 5 ms for a busy thread every time.
     sys.setswitchinterval(0.0005)
-    # The data path creates no reference cycles, so garbage collection only adds latency.
-    gc.collect()
-    gc.freeze()
+    tune_collector()
     _keep_heap(HEAP_READY_MEGABYTES if carries_data else 0)
-    # Keep young collections small enough to take a few milliseconds, even while thousands of clients log in.
-    gc.set_threshold(20_000, 100, 20)
 
 
 def _keep_heap(ready_megabytes: int) -> None:

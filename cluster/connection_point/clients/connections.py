@@ -261,6 +261,8 @@ class Connections:
         self.traces.tick()
         while self._removed:
             self._removed.pop().endpoint = ClosedEndpoint()
+        while self._table.holding:
+            self._sweep.wake(self._table.holding.pop())
         for connection in self._sweep.batch(now_ms - former_ms):
             ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else heartbeat_ms
             pings = now_ms // ping_ms != connection.checked_ms // ping_ms
@@ -293,8 +295,6 @@ class Connections:
             elif session is not None:
                 if pings:
                     self._ping(connection, session)
-                # Check idle MQTT connections rarely: they have their own keep-alive, and only persistent sessions with
-                # subscriptions can block publishers.
-                may_stall = session.durable is not None and session.subscriptions.held
-                if connection.is_translated and connection.ends_ms is connection.full_ms is None and not may_stall:
+                # Check idle MQTT connections rarely, because they have their own keep-alive.
+                if connection.is_translated and connection.ends_ms is connection.full_ms is None and not session.holds:
                     self._sweep.rest(connection.number)

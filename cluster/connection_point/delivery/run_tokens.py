@@ -48,6 +48,8 @@ class RunTokens:
         """
         self._hold(tokens)
         session.holds.append((position, tokens))
+        if session.connection is not None:
+            self._table.holding.add(session.connection)
 
     def hold_until_stored(self, tokens: list[Token]) -> None:
         """Withhold these acknowledgements until the journal's current batch is on disk."""

@@ -18,5 +18,7 @@ class ClientTable:
     """The sessions that have a connection."""
     touched: dict[int, Session] = field(default_factory=dict)
     """Sessions, by number, that may have frames to send. They are flushed after each batch of events."""
+    holding: set[int] = field(default_factory=set)
+    """The numbers of the connections whose sessions have made publishers wait since the last tick."""
     resubscribed: set[int] = field(default_factory=set)
     """The numbers of the sessions whose subscriptions have changed since the last tick."""

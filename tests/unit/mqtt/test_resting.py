@@ -8,7 +8,7 @@ from cluster.config import Config
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.messages import ClientFull
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.packets import PublishPacket
+from cluster.mqtt.packets import Properties, PublishPacket, SubscribePacket, TopicRequest
 from tests.unit.mqtt.test_many_devices import Fleet
 
 READING = encode(PublishPacket("t", b"1"), 5)
@@ -48,6 +48,16 @@ def test_a_full_socket_is_closed_in_time(fleet):
     for number in TEN:
         fleet.assembly.feed(fleet.peer, ClientFull(number))
     assert_closed_after(fleet, 3 * Config().timing.client_heartbeat_ms)
+
+
+def test_idle_persistent_subscribers_rest():
+    fleet = Fleet(100, properties=Properties(session_expiry_interval=3600))
+    fleet.send(dict.fromkeys(range(1, 101), SubscribePacket(1, (TopicRequest("commands/#", 1),))))
+    fleet.wait(1000)
+    assert fleet.gauges()["durable_sessions"] == 100
+    connections = fleet.assembly.roles[fleet.peer].machine.parts.table.connections.values()
+    fleet.wait(50)
+    assert sum(one.checked_ms >= fleet.now_ms - 50 for one in connections) <= 20
 
 
 def test_a_device_is_not_silent_because_the_connection_point_has_stood_still():

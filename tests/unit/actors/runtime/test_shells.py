@@ -117,7 +117,7 @@ class Sockets:
 
     # As `actors.runtime.performers.Supervisor`:
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str = "", node: str = "") -> None:
+    def spawn(self, peer: Peer, incarnation: int, client_address: str = "", node: str = "", process: str = "") -> None:
         self._do(self._start_role(peer, incarnation, client_address))
 
     def stop(self, peer: Peer, incarnation: int) -> None:
@@ -517,12 +517,12 @@ class Script:
 class Actor:
     """A scripted shell and its address."""
 
-    def __init__(self, layer: str, incarnation: int = 1) -> None:
+    def __init__(self, layer: str, incarnation: int = 1, handover=None) -> None:
         self.script = Script()
         self.failures: list[BaseException] = []
         self.identity = Identity(layer, 0, incarnation)
         self.peer = self.identity.peer
-        self.shell = Shell(self.identity, SECRET, self.script, failed=self.failures.append)
+        self.shell = Shell(self.identity, SECRET, self.script, failed=self.failures.append, handover=handover)
 
     async def listen(self) -> Actor:
         port = await self.shell.listen(LOOPBACK)
@@ -535,8 +535,8 @@ class Actor:
 
 
 @asynccontextmanager
-async def actors(*wanted: tuple[str, int]) -> AsyncIterator[list[Actor]]:
-    made = [await Actor(layer, incarnation).listen() for layer, incarnation in wanted]
+async def actors(*wanted: tuple[str, int], handover=None) -> AsyncIterator[list[Actor]]:
+    made = [await Actor(layer, incarnation, handover).listen() for layer, incarnation in wanted]
     try:
         yield made
     finally:
@@ -640,7 +640,7 @@ class Recorder:
         self.asked: list[tuple[str, Any]] = []
         self.full = False
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str) -> None:
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str, process: str) -> None:
         self.asked.append(("spawn", (peer, incarnation, client_address)))
 
     def stop(self, peer: Peer, incarnation: int) -> None:
