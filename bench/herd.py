@@ -198,6 +198,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         data_directory=directory,
         client_port=ClientPort(port=0, tls=tls),
         timing=load.PATIENT,
+        processes=load.SEPARATE,
         layers=Layers(connection_points=options.connection_points),
     )
     workers = Workers()

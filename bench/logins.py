@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.common.environment import environment
+from bench.common.load import SEPARATE
 from bench.common.printing import show
 from bench.common.process import cpu_s, run
 from cluster.users.secrets import made_secret, stored_password, stored_secret
@@ -95,7 +96,9 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     numbers = count(1)
     for users in (None, str(Path(directory) / "users.yaml")):
         folder = Path(directory) / ("with" if users else "without")
-        config = Config(name="logins", data_directory=str(folder), client_port=ClientPort(port=0), users=users)
+        config = Config(
+            name="logins", data_directory=str(folder), client_port=ClientPort(port=0), processes=SEPARATE, users=users
+        )
         async with launch(config) as broker:
             members = (await broker.status())["members"]
             (point,) = (row for row in members if row["layer"] == "connection_point")

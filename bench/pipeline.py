@@ -5,6 +5,10 @@
 Starts a cluster on Ray, a subscriber process and a publisher process. With a fixed rate, the load is open loop and
 latency is measured from the scheduled send time. With `max`, it is measured from the call to the SDK.
 
+With one slice per layer, the cluster starts in one process. At `--rate max`, the warm-up then lasts until the cluster
+has split by itself, or for at most SPLIT_S. `--placement` fixes the placement instead. `--baseline DIR` first runs
+another checkout's own `bench.pipeline` with the same load, and adds the ratio of the two throughputs.
+
 Notifications are checked against a brute-force scan, by the count and the sum of their subscription ids. The exit
 status is 1 if any notification is lost, duplicated, out of order or lists the wrong subscriptions.
 """
@@ -15,32 +19,42 @@ import argparse
 import asyncio
 import gc
 import itertools
+import json
 import multiprocessing as mp
+import subprocess
 import sys
 import tempfile
 import time
 from array import array
 from collections.abc import Iterator
 from multiprocessing.connection import Connection
-from typing import Any
+from multiprocessing.synchronize import Event
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 import numpy as np
 from numpy.typing import NDArray
 
+from bench.common.brokers import inside
 from bench.common.certificates import certificates
 from bench.common.environment import environment
 from bench.common.oracle import notifications_due
 from bench.common.printing import show
-from bench.common.process import cpu_s, rss_mb, run, wait_until
+from bench.common.process import cpu_s, rss_mb, run, slice_pids, wait_until
 from cluster import connect, parse
-from cluster.config import ClientPort, Config, Layers
+from cluster.config import ClientPort, Config, Layers, ProcessSettings
+
+if TYPE_CHECKING:
+    from actors.launch import Broker
 
 DISTINCT = 4000
 """The number of distinct publications. They are sent in a cycle, so the oracle matches each only once."""
 QUIET_S = 15.0
 """Missing notifications count as lost once none has arrived for this long."""
 WARM_UP = 2000
+"""The minimum number of publications before the measurement."""
+SPLIT_S = 30.0
 
 Expected = tuple[NDArray[np.int32], NDArray[np.int64]]
 """The expected matches for each publication and client, as a count and a checksum.
@@ -102,10 +116,11 @@ async def _publish(
     rate: float | None,
     seconds: float,
     ca: str | None,
+    is_warm: Event,
     pipe: Connection,
 ) -> None:
     async with connect(url[0], client_id="publisher", ca=ca) as client:
-        await client.publish_many(itertools.islice(itertools.cycle(publications), WARM_UP))
+        warm_up = await client.publish_many(_warm_up(publications, is_warm))
         sent = array("d")
         gc.freeze()
         begin = time.monotonic()
@@ -114,8 +129,14 @@ async def _publish(
         else:
             await _open_loop(client, publications, rate, seconds, begin, sent)
         end = time.monotonic()
-        pipe.send((begin, end, sent.tobytes()))
+        pipe.send((warm_up, begin, end, sent.tobytes()))
         pipe.recv()
+
+
+def _warm_up(publications: list[dict[str, Any]], is_warm: Event) -> Iterator[dict[str, Any]]:
+    while not is_warm.is_set():
+        yield from publications
+    yield from itertools.islice(itertools.cycle(publications), WARM_UP)
 
 
 def _timed(publications: list[dict[str, Any]], end: float, sent: array[float]) -> Iterator[dict[str, Any]]:
@@ -148,10 +169,11 @@ def publisher(
     rate: float | None,
     seconds: float,
     ca: str | None,
+    is_warm: Event,
     pipe: Connection,
 ) -> None:
-    """Run the publisher process. A `rate` of None means as fast as possible."""
-    run(_publish(url, publications, rate, seconds, ca, pipe))
+    """Run the publisher process. A `rate` of None means as fast as possible. It warms up until `is_warm` is set."""
+    run(_publish(url, publications, rate, seconds, ca, is_warm, pipe))
 
 
 def expected(publications: list[dict[str, Any]], filters: list[str], clients: int) -> Expected:
@@ -201,6 +223,28 @@ def usage(pid: int | None) -> tuple[float, float]:
     return cpu_s(pid), rss_mb(pid)
 
 
+async def _wait_for_split(broker: Broker) -> None:
+    deadline = time.monotonic() + SPLIT_S
+    while time.monotonic() < deadline and not await _has_split(broker):
+        await asyncio.sleep(0.25)
+
+
+async def _has_split(broker: Broker) -> bool:
+    return any((one["placement"], one["state"]) == ("split", "done") for one in await broker.admin.transitions())
+
+
+def measure_baseline(options: argparse.Namespace) -> dict[str, Any]:
+    """Run the baseline checkout's own benchmark with the same options, and return its results."""
+    given = {key: value for key, value in vars(options).items() if key not in ("baseline", "placement", "json", "tls")}
+    words = [f"--{key.replace('_', '-')}={value}" for key, value in given.items()] + ["--tls"] * options.tls
+    command = [sys.executable, "-m", "bench.pipeline", "--json", *words]
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, **inside(options.baseline))
+    if done.returncode:
+        raise SystemExit(f"bench.pipeline: the baseline has ended with status {done.returncode}: {done.stdout}")
+    results: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
+    return results
+
+
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
     from actors.launch import launch
     from bench.workloads import workload
@@ -220,6 +264,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             matcher_copies=options.matcher_copies,
             exit_points=options.exit_points,
         ),
+        processes=ProcessSettings(placement=options.placement),
     )
     context = mp.get_context("spawn")
     loop = asyncio.get_running_loop()
@@ -229,20 +274,20 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         reader = context.Process(target=subscribers, args=(broker.endpoints, shares, ca, theirs), daemon=True)
         reader.start()
         subscribe_s: float = await loop.run_in_executor(None, ours.recv)
-        pids = {f"{row['layer']} {row['slot']}": row["pid"] for row in (await broker.status())["members"]} | {
-            "subscribers": reader.pid
-        }
-        before = {name: usage(pid) for name, pid in pids.items()}
-        mine, its = context.Pipe()
-        writer = context.Process(
-            target=publisher, args=(broker.endpoints, load.publications, rate, options.seconds, ca, its), daemon=True
-        )
+        is_warm, (mine, its) = context.Event(), context.Pipe()
+        arguments = broker.endpoints, load.publications, rate, options.seconds, ca, is_warm, its
+        writer = context.Process(target=publisher, args=arguments, daemon=True)
         writer.start()
-        begin, end, sent_bytes = await loop.run_in_executor(None, mine.recv)
+        if rate is None and options.placement == "auto" and config.starts_shared:
+            await _wait_for_split(broker)
+        pids = slice_pids(await broker.status()) | {"subscribers": reader.pid, "publisher": writer.pid}
+        before = {name: usage(pid) for name, pid in pids.items()}
+        is_warm.set()
+        warm_up, begin, end, sent_bytes = await loop.run_in_executor(None, mine.recv)
         after = {name: usage(pid) for name, pid in pids.items()}
-        publisher_usage = usage(writer.pid)
+        has_split = await _has_split(broker)
         sent = np.frombuffer(sent_bytes, np.float64)
-        total = len(sent) + WARM_UP
+        total = len(sent) + warm_up
         oracle = await loop.run_in_executor(None, expected, load.publications, load.filters, options.clients)
         ours.send(notifications_due(oracle[0], total))
         logs: list[list[bytes]] = await loop.run_in_executor(None, ours.recv)
@@ -253,7 +298,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     verdicts = [check_deliveries(log, place, oracle, total) for place, log in enumerate(logs)]
     delays = [np.zeros(0)]
     for log in logs:
-        places = np.frombuffer(log[0], np.uint64).astype(np.int64) - 1 - WARM_UP
+        places = np.frombuffer(log[0], np.uint64).astype(np.int64) - 1 - warm_up
         timed = places >= 0
         delays.append((np.frombuffer(log[3], np.float64)[timed] - sent[places[timed]]) * 1e3)
     delay = np.concatenate(delays)
@@ -264,6 +309,8 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         "clients": options.clients,
         "layers": f"{options.connection_points}-{options.access_points}-{options.matchers}-{options.exit_points}",
         "matcher_copies": options.matcher_copies,
+        "split": has_split,
+        "slice_processes": len(pids) - 2,
         "rate": options.rate,
         "tls": options.tls,
         "seconds": options.seconds,
@@ -280,9 +327,8 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         **{key: sum(verdict[key] for verdict in verdicts) for key in ("lost", "doubled", "out_of_order", "wrong")},
         "dropped": dropped,
         "subscribe_us": round(subscribe_s / options.subscriptions * 1e6, 1),
-        "cpu_s": {name: round(after[name][0] - before[name][0], 2) for name in pids}
-        | {"publisher": round(publisher_usage[0], 2)},
-        "rss_mb": {name: round(after[name][1], 1) for name in pids} | {"publisher": round(publisher_usage[1], 1)},
+        "cpu_s": {name: round(after[name][0] - before[name][0], 2) for name in pids},
+        "rss_mb": {name: round(after[name][1], 1) for name in pids},
         "environment": environment(),
     }
     return results
@@ -302,14 +348,22 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--matchers", type=int, default=1)
     parser.add_argument("--matcher-copies", type=int, default=1)
     parser.add_argument("--exit-points", type=int, default=1)
+    parser.add_argument("--placement", choices=("auto", "shared", "separate"), default="auto")
+    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout")
     parser.add_argument("--rate", default="max", help="publications per second, open loop; or max")
     parser.add_argument("--seconds", type=float, default=10.0)
     parser.add_argument("--tls", action="store_true", help="connect over TLS")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
+    if options.baseline and not (options.baseline / "bench" / "pipeline.py").is_file():
+        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake")
+    baseline = measure_baseline(options) if options.baseline else None
     with tempfile.TemporaryDirectory(prefix="kittiwake-bench-") as directory:
         results = asyncio.run(measure(options, directory))
+    if baseline is not None:
+        ratio = results["publications_per_second"] / baseline["publications_per_second"]
+        results |= {"baseline": baseline, "against_baseline": round(ratio, 3)}
     show(results, as_json=options.json)
     failed = results["lost"] or results["doubled"] or results["out_of_order"] or results["wrong"]
     return 1 if failed else 0

@@ -177,7 +177,8 @@ async def _on_own_cluster(viewers: int, seconds: float) -> dict[str, dict[str, f
     with tempfile.TemporaryDirectory() as folder:
         web = {"port": 0, "viewers": viewers, "viewers_per_address": viewers}
         ports = {section: {"port": 0} for section in ("client_port", "metrics", "mqtt")}
-        config = config_from({"name": "viewers", "data_directory": folder, "web": web, **ports})
+        placement = {"processes": {"placement": "separate"}}  # a split would change the capacity between two phases
+        config = config_from({"name": "viewers", "data_directory": folder, "web": web, **ports, **placement})
         async with launch(config) as broker, web_child(config, print) as page:
             assert page is not None
             assert page.process is not None

@@ -175,7 +175,13 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     from actors.launch import launch
     from cluster.config import ClientPort, Config
 
-    config = Config(name="walkers", data_directory=directory, client_port=ClientPort(port=0), timing=load.PATIENT)
+    config = Config(
+        name="walkers",
+        data_directory=directory,
+        client_port=ClientPort(port=0),
+        processes=load.SEPARATE,
+        timing=load.PATIENT,
+    )
     async with launch(config) as broker:
 
         async def meter() -> tuple[int, float]:

@@ -188,6 +188,7 @@ def configuration(options: argparse.Namespace, directory: str, policy: Path) -> 
         metrics=replace(base.metrics, port=0),
         timing=base.timing if options.share == 1 else PATIENT,
         autoscaler=str(policy),
+        processes=load.SEPARATE,
     )
 
 

@@ -123,7 +123,9 @@ async def own_broker(
         await asyncio.sleep(HEARTBEAT_S)
         # The checkout's own command asks, because another version's coordinator may not understand this one.
         words = [*KITTIWAKE, "status", "--json", "--config", str(Path(directory, "config.yaml"))]
-        done = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True, **inside(checkout))
+        done = await asyncio.to_thread(
+            lambda: subprocess.run(words, capture_output=True, text=True, **inside(checkout))
+        )
         if not done.stdout:
             raise RuntimeError(f"the broker of {checkout} has no status: {done.stderr}")
         rows = sorted(json.loads(done.stdout)["members"], key=lambda row: row["layer"] != "connection_point")
@@ -143,7 +145,7 @@ def inside(checkout: Path) -> dict[str, Any]:
 
 @contextlib.asynccontextmanager
 async def command_process(
-    command: str, directory: str, checkout: Path | None = None, **sections: Any
+    command: str, directory: str, checkout: Path | None = None, /, **sections: Any
 ) -> AsyncIterator[tuple[subprocess.Popen[bytes], str]]:
     """Run `kittiwake edge` or `kittiwake up` on free ports, and yield the process and its URL once it is ready.
 

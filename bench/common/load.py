@@ -14,11 +14,13 @@ from typing import Any
 
 from bench.common.process import run
 from cluster import Client, Notification, connect
-from cluster.config import Timing
+from cluster.config import ProcessSettings, Timing
 from cluster.errors import KittiwakeError
 
 PATIENT = Timing(role_lost_ms=5_000)
 """A long failure timeout, so that a broker process competing with the load generator for CPU is not declared dead."""
+SEPARATE = ProcessSettings(placement="separate")
+"""One process per slice, for a benchmark that measures, slows or kills single slices, or that a split would distort."""
 QUIET_S = 15.0
 """Missing notifications count as lost once none has arrived for this long."""
 LAST_S = 60.0

@@ -6,7 +6,7 @@ import asyncio
 import os
 import socket
 import time
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -45,6 +45,15 @@ def process_tree(root: int) -> list[int]:
     for parent in tree:
         tree += [pid for pid, own in parents.items() if own == [str(parent)]]
     return tree
+
+
+def slice_pids(status: Mapping[str, Any]) -> dict[str, int]:
+    """Return each process of a cluster's slices once, named after its slice, or "shared" if it has several."""
+    return {
+        "shared" if row["shared_process"] else f"{row['layer']} {row['slot']}": row["pid"]
+        for row in status["members"]
+        if "pid" in row
+    }
 
 
 def busy_s() -> float:

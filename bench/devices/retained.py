@@ -173,7 +173,7 @@ async def _kittiwake(directory: str, connection_points: int) -> AsyncIterator[tu
     """Run Kittiwake, and yield its MQTT ports and the pids of its slices."""
     from actors.launch import launch
     from bench.common.load import PATIENT
-    from cluster.config import ClientPort, Config, Layers, MqttSettings
+    from cluster.config import ClientPort, Config, Layers, MqttSettings, ProcessSettings
 
     config = Config(
         name="retained",
@@ -182,6 +182,8 @@ async def _kittiwake(directory: str, connection_points: int) -> AsyncIterator[tu
         mqtt=MqttSettings(port=0),
         layers=Layers(connection_points=connection_points),
         timing=PATIENT,
+        # As the cluster starts by default, but a split would start processes that are not measured.
+        processes=ProcessSettings(placement="shared" if connection_points == 1 else "separate"),
     )
     async with launch(config) as broker:
         ports = [int(address.rpartition(":")[2]) for address in broker.mqtt_addresses]

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.common.environment import environment
-from bench.common.load import PATIENT
+from bench.common.load import PATIENT, SEPARATE
 from bench.common.printing import show
 from bench.common.servers import LOOPBACK, START_S, PostgresServer, find_program, serving, unused_port
 from bench.common.workers import Workers
@@ -62,6 +62,7 @@ async def kittiwake(case: str, directory: Path) -> AsyncIterator[Clients]:
             client_port=ClientPort(port=0),
             metrics=Metrics(port=0),
             timing=PATIENT,
+            processes=SEPARATE,
             store=StoreSettings(url),
             ray=RaySettings(spares=0, lane_host=None if is_durable else OTHER_MACHINE),
             lanes=LaneSettings(tls=lane_files(directory) if case == "tls" else None),

@@ -3,7 +3,8 @@
     uv run python -m bench.edge footprint
 
 Both commands run with their default settings, except for free ports, on a new data directory. One start of the edge
-warms the caches. Each result is the median of the runs, followed by their range.
+warms the caches. Each result is the median of the runs, followed by their range. `separate` is `kittiwake up`
+with a process for each slice, as after a split.
 
     ready_s     from starting the command until a subscriber has received a reading
     memory_mb   the proportional set size (PSS) of all its processes, after --idle seconds; shared pages count once
@@ -21,6 +22,7 @@ import statistics
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -32,14 +34,19 @@ from cluster import connect
 from cluster.config import LOCAL_OUTPUT
 
 GOALS = {"ready_s": 5, "memory_mb": 6}
-"""How many times less the edge should need."""
+"""How many times less the edge should need than a cluster with a process for each slice."""
+CASES: dict[str, tuple[str, dict[str, Any]]] = {
+    "edge": ("edge", {}),
+    "up": ("up", {}),
+    "separate": ("up", {"processes": {"placement": "separate"}}),
+}
 CPU_S = 1.0
 
 
 async def measure(
-    command: str, idle_s: float, window_s: float = CPU_S, checkout: Path | None = None
+    command: str, idle_s: float, window_s: float = CPU_S, checkout: Path | None = None, **sections: Any
 ) -> dict[str, float]:
-    sections = {"output": msgspec.to_builtins(LOCAL_OUTPUT), "web": {"port": 0}} if command == "up" else {}
+    sections |= {"output": msgspec.to_builtins(LOCAL_OUTPUT), "web": {"port": 0}} if command == "up" else {}
     with tempfile.TemporaryDirectory(prefix="kittiwake-footprint-") as directory:
         began_s = time.monotonic()
         async with command_process(command, directory, checkout, **sections) as (process, url):
@@ -74,13 +81,19 @@ def main(arguments: list[str] | None = None) -> int:
     asyncio.run(measure("edge", 0))
     results: dict[str, object] = {}
     medians = {}
-    for command in ("edge",) if options.alone else ("edge", "up"):
-        runs = [asyncio.run(measure(command, options.idle, options.window)) for _ in range(options.runs)]
+    for case in ("edge",) if options.alone else CASES:
+        command, sections = CASES[case]
+        runs = [asyncio.run(measure(command, options.idle, options.window, **sections)) for _ in range(options.runs)]
         for name in runs[0]:
             values = [round(run[name], 3) for run in runs]
-            medians[command, name] = statistics.median(values)
-            results[f"{command} {name}"] = {"median": medians[command, name], "range": [min(values), max(values)]}
-    ratios = {} if options.alone else {name: medians["up", name] / medians["edge", name] for name in GOALS}
-    results |= {f"up / edge {name}": {"ratio": round(one, 1), "goal": GOALS[name]} for name, one in ratios.items()}
+            medians[case, name] = statistics.median(values)
+            results[f"{case} {name}"] = {"median": medians[case, name], "range": [min(values), max(values)]}
+    ratios = {(case, name): one / medians["edge", name] for (case, name), one in medians.items() if name in GOALS}
+    for (case, name), one in ratios.items():
+        if case != "edge":
+            results[f"{case} / edge {name}"] = {
+                "ratio": round(one, 1),
+                "goal": GOALS[name] if case == "separate" else None,
+            }
     show(results | {"environment": environment()}, as_json=options.json)
-    return int(any(ratio < GOALS[name] for name, ratio in ratios.items()))
+    return int(any(ratios.get(("separate", name), goal) < goal for name, goal in GOALS.items()))

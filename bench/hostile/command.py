@@ -6,9 +6,9 @@ Starts the cluster of configs/local.yaml without matched output, whose segment m
 A victim publishes to one subscriber at a fixed rate, and a new client logs in twice per second. The attacks run in
 sequence from a low-priority process, each after a quiet period of the same length.
 
-`p99_ratio` compares the victim's latency during an attack with the quiet period before it. `rss_growth_mb` is a slice's
-peak memory growth during an attack. `cheap` summarises the attacks that cost an attacker almost nothing. The exit
-status is 1 if any of the victim's notifications was lost, duplicated or out of order.
+`p99_ratio` compares the victim's latency during an attack with the quiet period before it. `rss_growth_mb` is a
+process's peak memory growth during an attack. `cheap` summarises the attacks that cost an attacker almost nothing. The
+exit status is 1 if any of the victim's notifications was lost, duplicated or out of order.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from numpy.typing import NDArray
 from actors.background import give_way
 from bench.common.environment import environment
 from bench.common.load import PATIENT
-from bench.common.process import rss_mb, run, wait_until
+from bench.common.process import rss_mb, run, slice_pids, wait_until
 from bench.hostile.attacks import ATTACKS, Attack
 from cluster import connect
 from cluster.errors import KittiwakeError
@@ -175,7 +175,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     import msgspec
 
     from actors.launch import launch
-    from cluster.config import OutputSettings, load_config
+    from cluster.config import OutputSettings, ProcessSettings, load_config
 
     config = load_config(Path(__file__).parents[2] / "configs" / "local.yaml")
     config = msgspec.structs.replace(
@@ -185,6 +185,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         client_port=msgspec.structs.replace(config.client_port, port=0),
         timing=PATIENT,
         output=OutputSettings(),
+        processes=ProcessSettings(placement=options.placement),
     )
     names = options.attacks.split(",") if options.attacks else list(ATTACKS)
     loads_before = os.getloadavg()
@@ -210,7 +211,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         enemy.start()
         await receive(attack_pipe)  # exclude the process's startup from the measurement
         await asyncio.sleep(WARM_UP_S)
-        sampler = Sampler({f"{row['layer']} {row['slot']}": row["pid"] for row in (await broker.status())["members"]})
+        sampler = Sampler(slice_pids(await broker.status()))
         probe = LoginProbe(url)
         helpers = [asyncio.create_task(sampler.run()), asyncio.create_task(probe.run())]
         attack_pipe.send(None)
@@ -324,6 +325,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--rate", type=float, default=500.0, help="the victim's publications per second")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for the number of connections")
     parser.add_argument("--attacks", default="", help=f"comma-separated subset of: {', '.join(ATTACKS)}")
+    parser.add_argument("--placement", choices=("shared", "separate"), default="shared", help="processes.placement")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)

@@ -30,10 +30,10 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final
 
-from actors.commands.edge import YOUNG_OBJECTS
 from actors.connecting import local_client
 from actors.edge.broker import single_process_broker
 from actors.ngsi import server as ngsi
+from actors.runtime.garbage import THRESHOLDS
 from actors.storage.users_file import write_users
 from actors.web import server as web
 from actors.web.console.key import new_key
@@ -91,7 +91,7 @@ async def _serve(name: str, config: Config, pipe: Connection) -> None:
     async with contextlib.AsyncExitStack() as stack:
         if name == "broker":
             await stack.enter_async_context(single_process_broker(config))
-            gc.set_threshold(YOUNG_OBJECTS, 100, 20)  # as `kittiwake edge` does
+            gc.set_threshold(*THRESHOLDS)  # as `kittiwake edge` does
         elif name == "ngsi":
             await stack.enter_async_context(ngsi.serving(config))
         else:

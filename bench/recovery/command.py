@@ -145,6 +145,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         client_port=ClientPort(port=free_ports(places)),
         client_limits=ClientLimits(subscriptions=max(10_000, each)),
         layers=Layers(**options.slices),
+        processes=load.SEPARATE,
         ray=RaySettings(spares=options.spares),
     )
     workers = Workers()

@@ -245,6 +245,7 @@ async def drive(
             client_port=ClientPort(port=0),
             client_limits=ClientLimits(subscriptions=max(10_000, each)),
             layers=Layers(**start),
+            processes=load.SEPARATE,
             ray=RaySettings(spares=options.spares),
         )
         try:

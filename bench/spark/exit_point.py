@@ -26,6 +26,7 @@ from typing import Any
 
 import numpy as np
 
+from bench.common.load import SEPARATE
 from bench.common.process import cpu_s, run, wait_until
 from cluster import Client, connect
 from cluster.config import ClientPort, Config, OutputSettings
@@ -80,7 +81,11 @@ async def measure(options: argparse.Namespace, directory: Path, output: bool) ->
 
     settings = OutputSettings(path=str(directory / "output")) if output else OutputSettings()
     config = Config(
-        name="bench", data_directory=str(directory / "data"), client_port=ClientPort(port=0), output=settings
+        name="bench",
+        data_directory=str(directory / "data"),
+        client_port=ClientPort(port=0),
+        processes=SEPARATE,
+        output=settings,
     )
     found: dict[str, Any] = {}
     async with launch(config, fresh=True) as broker, contextlib.AsyncExitStack() as stack:

@@ -49,7 +49,7 @@ class _Supervisor:
     def __init__(self) -> None:
         self.incarnations: dict[Peer, int] = {}
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str) -> None:
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str, process: str = "") -> None:
         self.incarnations[peer] = incarnation
 
     def stop(self, peer: Peer, incarnation: int) -> None:

@@ -1,4 +1,4 @@
-"""Small runs of the overload, slow-subscriber, herd, login and output benchmarks finish without losses."""
+"""Small runs of the benchmarks that start a cluster and load it finish without losses."""
 
 from __future__ import annotations
 
@@ -29,6 +29,21 @@ def test_overload_ends_and_everything_acknowledged_is_delivered() -> None:
     assert figures["acknowledged"] == sum(phase["offered"] for phase in figures["phases"].values()) + figures["warm_up"]
     assert figures["notifications"] > 0
     assert set(figures["bars"]) == {"goodput", "rss", "normal"}
+
+
+@pytest.mark.slow
+def test_a_rising_and_falling_load_splits_and_merges_once() -> None:
+    small = "--step", "0.5", "--hold", "1", "--merge-after", "2", "--subscriptions", "500", "--busy-cores", "0.5"
+    figures = figures_of("splitting", *small)
+    assert figures["split_and_merged_once"]
+    assert [stage["slice_processes"] for stage in figures["stages"]][::3] == [1, 4, 1]
+
+
+@pytest.mark.slow
+def test_the_pipeline_counts_a_shared_process_once() -> None:
+    small = "--placement", "shared", "--seconds", "0.5", "--subscriptions", "200", "--json"
+    figures = json.loads(printed([sys.executable, "-m", "bench.pipeline", *small]))
+    assert set(figures["cpu_s"]) == {"shared", "subscribers", "publisher"}
 
 
 @pytest.mark.slow
