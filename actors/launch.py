@@ -337,11 +337,11 @@ async def start_cluster(
             # Start the slice processes now, so that they load in parallel with the coordinator. On an external Ray
             # cluster they would reserve cores too early.
             tag = secrets.token_hex(4)  # avoids the actor names that an earlier run recorded on disk
-            for number in range(config.layers.slices):
+            for number in range(1 if config.starts_shared else config.layers.slices):
                 name = f"{PREFIX}{tag}-{number}"
                 options = actor_options(name, config, own)
                 first.append((name, ray.remote(RoleActor).options(**options).remote(config.output.path is not None)))
-                first[-1][1].begin.remote()
+                (first[-1][1].warm if config.starts_shared else first[-1][1].begin).remote()
         patience_s = config.ray.start_timeout_s
         async with asyncio.timeout(patience_s):
             address = await coordinator.start.remote(fresh, first, awaited)

@@ -30,6 +30,7 @@ CONTINUATION = "  | "
 _ENTRY = re.compile(rf'\d{{4}}-\d\d-\d\dT[\d:.]+Z [A-Z]+ |\{{"time": "|{re.escape(CONTINUATION)}')
 _COLOUR = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
+_SLICE = re.compile(r"(connection_point|access_point|matcher|exit_point) \d+")
 _VARIABLE = re.compile(r"""\d+|(?<!\w)'[^']{0,300}'|"[^"]{0,300}\"""")
 
 _Line = tuple[str, int, str]
@@ -82,12 +83,14 @@ class LogHandler(logging.Handler):
 
     Args:
         process: The name of this process, such as `matcher 0`; "" for the command's own.
+        is_shared: Whether the process hosts several slices. An entry that begins with a slice's name is that slice's.
     """
 
-    def __init__(self, settings: LogSettings, process: str = "") -> None:
+    def __init__(self, settings: LogSettings, process: str = "", *, is_shared: bool = False) -> None:
         super().__init__()
         self.is_json = settings.format == "json"
         self._process = process
+        self._is_shared = is_shared
         self._host = socket.gethostname()
         self._begun_s = time.monotonic()
         self._equal: Counter[_Line] = Counter()
@@ -147,14 +150,15 @@ class LogHandler(logging.Handler):
         """Write an entry without counting it. `omitted` is the number of entries that it stands for."""
         when, message = timestamp(record.created), _COLOUR.sub("", record.getMessage())
         trace = logging.Formatter().formatException(record.exc_info) if record.exc_info else ""
+        process = named[0] if self._is_shared and (named := _SLICE.match(message)) else self._process
         if self.is_json:
             entry = {"time": when, "level": record.levelname.lower(), "logger": record.name, "message": message}
-            origin = {"process": self._process or "main", "pid": record.process, "host": self._host}
+            origin = {"process": process or "main", "pid": record.process, "host": self._host}
             optional = {key: value for key, value in (("exception", trace), ("omitted", omitted)) if value}
             _print(json.dumps(entry | origin | optional))
             return
-        if self._process and not message.startswith(self._process):
-            message = f"{self._process}: {message}"
+        if process and not message.startswith(process):
+            message = f"{process}: {message}"
         text = _CONTROL.sub("?", f"{message}\n{trace}".rstrip()).replace("\n", f"\n{CONTINUATION}")
         _print(f"{when} {record.levelname} {record.name}: {text}")
 
@@ -163,11 +167,11 @@ def _installed() -> LogHandler | None:
     return next((one for one in logging.root.handlers if isinstance(one, LogHandler)), None)
 
 
-def start_logging(settings: LogSettings, process: str = "") -> None:
+def start_logging(settings: LogSettings, process: str = "", *, is_shared: bool = False) -> None:
     """Send this process's log and Python's warnings to stderr. Libraries log nothing below a warning."""
     stop_logging()
     level = logging.getLevelNamesMapping()[settings.level.upper()]
-    handler = LogHandler(settings, process)
+    handler = LogHandler(settings, process, is_shared=is_shared)
     handler.setLevel(level)
     logging.root.addHandler(handler)
     log.setLevel(level)

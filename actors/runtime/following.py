@@ -30,6 +30,10 @@ EXIT_S = 2.0
 log = logging.getLogger("kittiwake")
 
 
+class ReplacedError(KittiwakeError):
+    """The coordinator has refused a slice, whose place another incarnation has taken."""
+
+
 async def announce(shell: Shell, members: Iterable[Member], address: tuple[str, int]) -> None:
     """Report a new coordinator's address to these slices, skipping those that stay unreachable for ANNOUNCE_S."""
 
@@ -51,7 +55,7 @@ class CoordinatorFollower:
 
     Args:
         find: Returns the coordinator's address, like `find_coordinator`. Blocking.
-        leave: Ends the process.
+        leave: Called once the slice has stopped, to end its process.
     """
 
     def __init__(
@@ -62,7 +66,7 @@ class CoordinatorFollower:
         self._leave = leave
         self._following = asyncio.create_task(self._follow())
         self._ending: asyncio.Task[None] | None = None
-        shell.lanes.on_refused = lambda: self._end(KittiwakeError("the coordinator has replaced this process"))
+        shell.lanes.on_refused = lambda: self._end(ReplacedError("the coordinator has replaced this slice"))
 
     def close(self) -> None:
         self._following.cancel()
@@ -93,7 +97,7 @@ class CoordinatorFollower:
     def _end(self, reason: KittiwakeError) -> None:
         async def end() -> None:
             if not self._shell.is_stopped:
-                log.warning("this process stops: %s", reason)
+                log.warning("a slice of this process stops: %s", reason)
                 await self._shell.stop()
                 await asyncio.sleep(EXIT_S)
                 self._leave(reason)

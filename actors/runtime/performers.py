@@ -11,18 +11,18 @@ from cluster.messages import Instruction, Peer, Store
 class Supervisor(Protocol):
     """Starts and stops processes for the coordinator, and persists its state."""
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str) -> None:
-        """Start a process in the background. A failed start is reported as a SpawnFailed event, and a later crash as a
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str, process: str) -> None:
+        """Start a slice in the background. A failed start is reported as a SpawnFailed event, and a later crash as a
         Died event.
         """
         ...
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """Stop a process gracefully in the background, if it exists."""
+        """Stop a slice gracefully in the background, if it exists."""
         ...
 
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
-        """Kill a process immediately, even if it is unresponsive."""
+        """Kill a slice's process immediately, even if it is unresponsive."""
         ...
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> asyncio.Future[None] | None:

@@ -1,6 +1,6 @@
 """The Ray actors, and how they are started, monitored and replaced.
 
-roles               the actor of a slice
+roles               the actor of a slice, or of the slices that share a process
 coordinator         the actor of the coordinator, active or on standby
 active_coordinator  what the active coordinator runs
 succession          the interface of the election of the active coordinator

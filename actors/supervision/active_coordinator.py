@@ -106,7 +106,7 @@ class ActiveCoordinator:
         stored, history = self._store.read()
         members = [] if stored is None or stored.view is None else [*stored.view.members, *stored.leaving]
         self._machine = Coordinator(
-            settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited
+            settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited, can_share=True
         )
         self._machine.process = {"pid": self.process.pid, "host": self.process.host, "incarnation": incarnation}
         host, port = self.process.host, 0
@@ -143,7 +143,7 @@ class ActiveCoordinator:
         if running_on:
             self._run(announce(self._shell, members, address))
             for peer, number in self._machine.processes():
-                self._supervisor.watch(peer, number)
+                self._supervisor.watch(peer, number, self._machine.process_of(peer))
             self._run(self._adopt_spares())
         else:
             self._spares.begin()
@@ -184,11 +184,10 @@ class ActiveCoordinator:
     def _make_supervisor(self, shell: Shell, address: tuple[str, int]) -> RaySupervisor:
         """Record this process as the active coordinator, and return the supervisor for the broker processes."""
 
-        async def start(actor: Any, peer: Peer, number: int, client_address: str) -> None:
-            identity = (peer.layer, peer.slot, number)
+        async def start(actor: Any, peer: Peer, number: int, client_address: str, process: str) -> None:
             reloads = self._machine.reloads
             config = msgspec.json.encode(reloads.config) if reloads.changes else self._config
-            await actor.start.remote(*identity, config, self._secret, address, self._host, client_address)
+            await actor.start.remote(peer, number, config, self._secret, address, self._host, client_address, process)
 
         self._succession.begin(address, shell.store_wait)
         self._supervisor = RaySupervisor(shell, self._store, self._make_process, start, address[0], self._spares)

@@ -1,11 +1,11 @@
-"""The Ray actor of a broker process (slice). Ray carries only control calls; data travels over direct TCP links.
+"""The Ray actor that runs one slice or several. Ray carries only control calls; data travel over lanes.
 
-If the state machine raises an exception, the process exits immediately, so that it never replies from an inconsistent
-state. The coordinator detects the closed lane.
+If a state machine raises an exception, the process exits immediately, so that it never replies from an inconsistent
+state. The coordinator detects the closed lanes, and replaces all its slices.
 
-A spare preloads the modules of all layers, step by step in a thread. It can become a slice before it has finished, and
-then loads only what its layer needs. This module imports little, because the processes that create these actors import
-it too.
+A spare preloads the modules of all layers, step by step in a thread. It can take slices before it has finished, and
+then loads only what their layers need. This module imports little, because the processes that create these actors
+import it too.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import time
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,14 +21,15 @@ import msgspec
 from actors.logs import start_logging, write_summaries
 from actors.supervision.processes import leave, node_address, prepare_process
 from cluster.config import config_from
+from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
 if TYPE_CHECKING:
-    from actors.runtime.shell import Shell
+    from actors.runtime.host import SliceHost
 
 
 def _load_shell() -> None:
-    importlib.import_module("actors.runtime.start")
+    importlib.import_module("actors.runtime.host")
     importlib.import_module("numpy.ma")  # np.unique would import it on first use, stalling for 20 to 50 ms
 
 
@@ -46,58 +48,75 @@ def _load_output() -> None:
 
 
 class RoleActor:
-    """The Ray actor that runs one broker process, such as a matcher or a connection point.
+    """The Ray actor that runs a slice, such as a matcher, or all slices that share a process.
 
     `writes` is true if the cluster logs matched publications to disk.
     """
 
     def __init__(self, writes: bool = False) -> None:
-        self._layer: str | None = None  # set by `start`
-        self._shell: Shell | None = None
-        self._stopped = asyncio.Event()
+        self._layers: set[str] = set()  # of all slices that were ever started here
+        self._stopped: set[tuple[Peer, int]] = set()
+        self._is_prepared = False
+        self._loaded: set[str] = set()
         self._loading = asyncio.Lock()
         self._loaders = [(CONNECTION_POINT, _load_connection_point), (MATCHER, _load_matcher)]
         if writes:
             self._loaders.append((EXIT_POINT, _load_output))
 
+    @cached_property
+    def _host(self) -> SliceHost:
+        from actors.runtime.host import SliceHost
+
+        return SliceHost()
+
     async def start(
         self,
-        layer: str,
-        slot: int,
+        peer: Peer,
         incarnation: int,
         config: bytes,
         secret: bytes,
         coordinator: tuple[str, int],
         host: str | None,
         client_address: str,
+        process: str = "",
     ) -> None:
-        """Turn this idle process into a broker process of the given layer: open the ports and join the cluster."""
-        assert self._layer is None, f"it is a slice already, of layer {self._layer}"
-        self._layer = layer
+        """Start a slice in this process: open its ports and join the cluster. `process` is `Spawn.process`."""
         settings = config_from(msgspec.json.decode(config))
-        start_logging(settings.log, str(Peer(layer, slot)))
+        if not self._layers:
+            start_logging(settings.log, process or str(peer), is_shared=bool(process))
+        self._layers.add(peer.layer)
         await self._load()  # load compiled code before joining, so that no peer waits for it
-        prepare_process()
-        from actors.runtime.start import start_role
+        if not self._is_prepared:  # only once, because it would stall the slices that are serving
+            self._is_prepared = True
+            prepare_process()
+        if (peer, incarnation) not in self._stopped:
+            starting = self._host.start(
+                peer,
+                incarnation,
+                settings,
+                secret,
+                host=host or node_address(),
+                coordinator=coordinator,
+                failed=partial(self._failed, peer, incarnation),
+                client_address=client_address,
+            )
+            await asyncio.wait([starting])
+            if not starting.cancelled():
+                return starting.result()
+        raise KittiwakeError("it was stopped while it started")
 
-        await start_role(
-            Peer(layer, slot),
-            incarnation,
-            settings,
-            secret,
-            host=host or node_address(),
-            coordinator=coordinator,
-            failed=leave,
-            client_address=client_address,
-            created=self._created,
-        )
+    def _failed(self, peer: Peer, incarnation: int, error: BaseException) -> None:
+        """End the process, unless the slice has only been replaced, and others still run here."""
+        from actors.runtime.following import ReplacedError
 
-    def _created(self, shell: Shell) -> None:
-        self._shell = shell
+        if isinstance(error, ReplacedError) and len(self._host.slices) > 1:
+            self._host.stop(peer, incarnation)
+        else:
+            leave(error)
 
     async def free(self) -> bool:
-        """Return whether this process is still an idle spare, not yet assigned to a layer."""
-        return self._layer is None
+        """Return whether this process is still an idle spare, without a slice."""
+        return not self._layers
 
     async def begin(self) -> None:
         """Import the modules that every kind of broker process needs.
@@ -113,24 +132,30 @@ class RoleActor:
     async def _load(self) -> None:
         await self.begin()
         for layer, load in self._loaders:
-            if self._layer in (None, layer):
+            if self._needs(layer):
                 async with self._loading:
-                    if self._layer in (None, layer):  # `start` may have run while waiting for the lock
+                    if self._needs(layer):  # `start` may have run while waiting for the lock
                         await asyncio.to_thread(load)
-        if self._layer is None:
+                        self._loaded.add(layer)
+        if not self._layers:
             prepare_process()
 
-    async def progress(self) -> tuple[float, str]:
-        """Return the CPU seconds used, and why this process cannot load its saved data ("" if it can)."""
-        return time.process_time(), "" if self._shell is None else self._shell.store_wait.cause
+    def _needs(self, layer: str) -> bool:
+        return layer not in self._loaded and (not self._layers or layer in self._layers)
+
+    async def progress(self, peer: Peer, incarnation: int) -> tuple[float, str]:
+        """Return the CPU seconds used, and why this slice cannot load its saved data ("" if it can)."""
+        shell = self._host.shells.get((peer, incarnation)) if self._is_prepared else None
+        return time.process_time(), "" if shell is None else shell.store_wait.cause
 
     async def last(self) -> None:
-        """Block until this broker process is stopped. Callers detect its death by the call failing."""
-        await self._stopped.wait()
+        """Block for ever. Callers detect the death of this process by the call failing."""
+        await asyncio.Event().wait()
 
-    async def stop(self) -> None:
-        """Close every port, and every link to a peer process."""
+    async def stop(self, peer: Peer, incarnation: int) -> None:
+        """Close a slice's ports, files and links. The caller ends the process after its last slice."""
+        self._stopped.add((peer, incarnation))
+        if self._is_prepared:
+            self._host.stop(peer, incarnation)
+            await self._host.stopped()
         write_summaries()
-        if self._shell is not None and not self._shell.is_stopped:
-            await self._shell.stop()
-        self._stopped.set()

@@ -4,7 +4,7 @@ A warm spare has loaded the modules of all layers and the compiled matching code
 join. If no spare is warm, one that is still loading is used, since it is ready sooner than a new process. The pool is
 refilled after the recovery or scaling operation finishes, so as not to compete with it for CPU.
 
-At startup, the launcher creates one process per slice in parallel with the coordinator. These are used first.
+At startup, the launcher creates the slices' processes in parallel with the coordinator. These are used first.
 
 Spares outlive the coordinator's process, and its next incarnation adopts those that are still free.
 """
@@ -258,6 +258,6 @@ async def until_answered(request: Callable[[], Awaitable[T]]) -> T:
             await asyncio.sleep(UNREACHABLE_S)
 
 
-async def call(method: Any) -> Any:
+async def call(method: Any, *arguments: Any) -> Any:
     """Call a Ray actor's method and return its result."""
-    return await method.remote()
+    return await method.remote(*arguments)

@@ -1,7 +1,10 @@
-"""Starts and stops broker processes (slices) as Ray actors for the coordinator, and persists its state.
+"""Starts and stops the slices in Ray actors for the coordinator, and persists its state.
 
-Actors are detached and named `layer-slot-incarnation`, so they outlive their creator. Ray calls block, for a long time
-if the Ray cluster is full, so they run in threads off the coordinator's event loop.
+Actors are detached, so they outlive their creator. An actor is named `layer-slot-incarnation` after its first slice,
+and the store has the actor's name for every other slice, and for those in a former spare. An actor is killed after its
+last slice has stopped.
+
+Ray calls block, for a long time if the Ray cluster is full, so they run in threads off the coordinator's event loop.
 """
 
 from __future__ import annotations
@@ -12,7 +15,8 @@ import logging
 import os
 import signal
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
+from dataclasses import dataclass, field
 from typing import Any
 
 from actors.process_table import command_of
@@ -41,6 +45,24 @@ def actor_name(peer: Peer, incarnation: int) -> str:
     return f"{peer.layer}-{peer.slot}-{incarnation}"
 
 
+@dataclass(eq=False)
+class _Process:
+    """A Ray actor and its slices, each with its incarnation."""
+
+    name: str
+    actor: asyncio.Task[Any]
+    shared_name: str = ""
+    """The `Spawn.process` by which more slices can join it."""
+    wanted: set[tuple[Peer, int]] = field(default_factory=set)
+    """The slices that have not been asked to stop."""
+    running: set[tuple[Peer, int]] = field(default_factory=set)
+    """The slices that have started, and have not confirmed a stop."""
+    stopping: int = 0
+    watching: asyncio.Task[None] | None = None
+    is_ending: bool = False
+    is_death_logged: bool = False
+
+
 class RaySupervisor:
     """Starts, monitors and stops the broker processes as Ray actors, and persists the coordinator's state.
 
@@ -55,7 +77,7 @@ class RaySupervisor:
         shell: Shell,
         store: StateStore,
         make: Callable[[str, str], Any],
-        start: Callable[[Any, Peer, int, str], Coroutine[Any, Any, None]],
+        start: Callable[[Any, Peer, int, str, str], Coroutine[Any, Any, None]],
         host: str,
         spares: SparePools,
     ) -> None:
@@ -65,60 +87,84 @@ class RaySupervisor:
         self._store = store
         self._make = make
         self._start = start
-        self._made: dict[tuple[Peer, int], asyncio.Task[Any]] = {}
+        self._processes: dict[str, _Process] = {}  # by the actor's name
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._ended: set[tuple[Peer, int]] = set()  # killed on purpose, so their deaths are not logged
         self._closed = False
         self.failures: deque[str] = deque(maxlen=FAILURES_KEPT)
         """Messages about the latest broker processes that failed to start or died, oldest first."""
         self.loaded = 0
         """A counter that increases whenever a starting process makes progress."""
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str = "") -> None:
-        """Start a broker process on a Ray node in the background, using a spare process there if one is available."""
-        if not self._closed:
-            name = actor_name(peer, incarnation)
-            spare = self._take_spare(name, node)
-            making = self._run(in_own_thread(self._make, name, node) if spare is None else _returned(spare))
-            self._made[peer, incarnation] = making
-            self._run(self._begin(peer, incarnation, client_address, making))
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str = "", process: str = "") -> None:
+        """Start a slice in the background: in the process of that name, or else in a spare or a new one on the node."""
+        if self._closed:
+            return
+        name = actor_name(peer, incarnation)
+        named = (one for one in self._processes.values() if process and one.shared_name == process)
+        if (home := next((one for one in named if not one.is_ending), None)) is None:
+            home = self._new_process(name, node)
+            home.shared_name = process
+        elif trouble := self._record(name, home.name):
+            self._shell.post(SpawnFailed(peer, incarnation, trouble))
+            return
+        home.wanted.add((peer, incarnation))
+        self._run(self._begin(peer, incarnation, client_address, home))
 
-    def _take_spare(self, name: str, node: str) -> Any | None:
-        """Assign a spare process to run the broker process `name`, and return its actor.
-
-        Returns None if there is no spare, or if the disk is too full to record the assignment.
-        """
+    def _new_process(self, name: str, node: str) -> _Process:
+        """Take a spare for the slice `name`. If there is none, or it cannot be recorded, create an actor."""
         spare = self._spares.take(node)
+        if spare is not None and (trouble := self._record(name, spare[0])):
+            log.warning("%s starts without a spare, whose name cannot be recorded: %s", name, trouble)
+            self._run(in_own_thread(_kill, spare[1]))
+            spare = None
         if spare is None:
-            return None
+            process = _Process(name, self._run(in_own_thread(self._make, name, node)))
+        else:
+            process = _Process(spare[0], self._run(_returned(spare[1])))
+        self._processes[process.name] = process
+        return process
+
+    def _record(self, name: str, actor: str) -> str:
+        """Store which actor runs the slice `name`. Return "", or the error message if the disk is full."""
         try:
-            self._store.call(name, spare[0])
+            self._store.call(name, actor)
         except StoreError as error:
             if not is_disk_full(error, self._shell.directory):
                 raise
-            log.warning("%s starts without a spare, whose name cannot be recorded: %s", name, error)
-            self._run(in_own_thread(_kill, spare[1]))
-            return None
-        return spare[1]
+            return str(error)
+        return ""
+
+    def _process_of(self, peer: Peer, incarnation: int) -> _Process:
+        """Return a slice's process. If an earlier coordinator has started it, look for its actor."""
+        name = actor_name(peer, incarnation)
+        name = self._store.called(name) or name
+        if name not in self._processes:
+            self._processes[name] = _Process(name, self._run(until_answered(lambda: in_own_thread(_find, name))))
+        return self._processes[name]
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """Stop a broker process gracefully in the background."""
-        self._run(self._end(peer, incarnation))
+        """Stop a slice gracefully in the background."""
+        self._stop(peer, incarnation)
 
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
-        """Kill a broker process that was declared dead. It may be hung, and so unable to handle a stop request."""
-        here = host == self._host
+        """Kill the process of a slice that was declared dead. It may be hung, and so unable to handle a request."""
+        process, here = self._process_of(peer, incarnation), host == self._host
         if not here or _is_role(pid):  # otherwise it has already died, which `_watch` reports
             log.warning("%s is taken for dead: process %d on %s is ended", peer, pid, host)
-            self._ended.add((peer, incarnation))
+            process.is_death_logged = True
             if here:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
-        self._run(self._end(peer, incarnation, patient=False))
+        process.wanted.clear()
+        process.is_ending = True
+        self._run(self._end(process))
 
-    def watch(self, peer: Peer, incarnation: int) -> None:
-        """Monitor a broker process that an earlier coordinator started, and report its death."""
-        self._run(self._watch(peer, incarnation, self._found(peer, incarnation)))
+    def watch(self, peer: Peer, incarnation: int, process: str = "") -> None:
+        """Monitor a slice that an earlier coordinator started, and report its death. `process` is `Spawn.process`."""
+        home = self._process_of(peer, incarnation)
+        home.shared_name = process
+        home.wanted.add((peer, incarnation))
+        self._started(peer, incarnation, home)
 
     async def spares(self, processes: Iterable[tuple[Peer, int]]) -> list[tuple[str, Any]]:
         """Return the unused spare processes that the previous coordinator left behind.
@@ -136,7 +182,7 @@ class RaySupervisor:
         """Stop these broker processes and all spare processes, and start no new ones."""
         self._closed = True
         await self._spares.close()
-        await asyncio.gather(*(self._end(peer, incarnation) for peer, incarnation in processes))
+        await asyncio.gather(*(self._stop(peer, incarnation) for peer, incarnation in processes))
         self._store.close()
 
     def _run(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -145,17 +191,18 @@ class RaySupervisor:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _begin(self, peer: Peer, incarnation: int, client_address: str, making: asyncio.Task[Any]) -> None:
+    async def _begin(self, peer: Peer, incarnation: int, client_address: str, process: _Process) -> None:
         try:
-            actor = await making
+            actor = await process.actor
             loading = self._run(self._report_loading(peer, incarnation, actor))
             try:
-                await self._start(actor, peer, incarnation, client_address)
+                await self._start(actor, peer, incarnation, client_address, process.shared_name)
             finally:
                 loading.cancel()
-            self._run(self._watch(peer, incarnation, making))
+            if (peer, incarnation) in process.wanted:
+                self._started(peer, incarnation, process)
         except Exception as error:
-            if (peer, incarnation) in self._made:  # otherwise it was stopped during its startup
+            if (peer, incarnation) in process.wanted:  # otherwise it was stopped during its startup
                 reason = str(getattr(error, "cause", None) or error).partition("\n")[0]  # drop Ray's traceback
                 log.warning("%s did not start: %s", peer, reason)
                 self.failures.append(f"{peer}: {reason}")
@@ -171,7 +218,7 @@ class RaySupervisor:
         while True:
             await asyncio.sleep(LOADING_S)
             try:
-                used_s, waits_for = await call(actor.progress)
+                used_s, waits_for = await call(actor.progress, peer, incarnation)
             except Exception as error:  # the failed `start` call reports the reason
                 log.debug("%s did not report its loading progress: %s", peer, error)
                 return
@@ -180,37 +227,54 @@ class RaySupervisor:
                 self.loaded += 1
                 self._shell.dispatch(Loads(peer, incarnation, waits_for))
 
-    async def _watch(self, peer: Peer, incarnation: int, actor: Awaitable[Any]) -> None:
+    def _started(self, peer: Peer, incarnation: int, process: _Process) -> None:
+        process.running.add((peer, incarnation))
+        if process.watching is None or process.watching.done():
+            process.watching = self._run(self._watch(process))
+
+    async def _watch(self, process: _Process) -> None:
         try:
-            last = (await actor).last
+            last = (await process.actor).last
             await until_answered(lambda: call(last))
         except Exception as error:
-            if not self._closed:
-                reason = str(error).partition("\n")[0]
-                if (peer, incarnation) not in self._ended:
-                    deaths.warning("%s has died: %s", peer, reason)
-                    self.failures.append(f"{peer} has died: {reason}")
-                self._ended.discard((peer, incarnation))
+            reason, slices = str(error).partition("\n")[0], sorted(process.running, key=lambda one: one[1])
+            process.running.clear()
+            if self._closed or not slices:
+                return
+            if not process.is_death_logged:
+                who = ", ".join(str(peer) for peer, _ in slices)
+                who = f"the process of {who}" if len(slices) > 1 else who
+                deaths.warning("%s has died: %s", who, reason)
+                self.failures.append(f"{who} has died: {reason}")
+            for peer, incarnation in slices:
                 self._shell.dispatch(Died(peer, incarnation, reason))
 
-    def _found(self, peer: Peer, incarnation: int) -> Awaitable[Any]:
-        name = actor_name(peer, incarnation)
-        recorded = self._store.called(name) or name
-        return until_answered(lambda: in_own_thread(_find, recorded))
+    def _stop(self, peer: Peer, incarnation: int) -> asyncio.Task[None]:
+        process = self._process_of(peer, incarnation)
+        process.wanted.discard((peer, incarnation))
+        process.stopping += 1
 
-    async def _end(self, peer: Peer, incarnation: int, *, patient: bool = True) -> None:
-        making = self._made.pop((peer, incarnation), None)
-        try:
-            actor = await (making or self._found(peer, incarnation))
-        except Exception as error:
-            log.debug("%s was not there to be stopped: %s", peer, error)
-            return
-        if patient:
+        async def stop() -> None:
+            if process.is_ending:
+                return
             with contextlib.suppress(Exception):  # it may be dead or unresponsive
+                actor = await process.actor
                 async with asyncio.timeout(STOP_S):
-                    await call(actor.stop)
-        with contextlib.suppress(Exception):
-            await in_own_thread(_kill, actor)
+                    await call(actor.stop, peer, incarnation)
+                process.running.discard((peer, incarnation))
+            process.stopping -= 1
+            if not (process.wanted or process.stopping or process.is_ending):
+                process.is_ending = True
+                await self._end(process)
+
+        return self._run(stop())
+
+    async def _end(self, process: _Process) -> None:
+        try:
+            await in_own_thread(_kill, await process.actor)
+        except Exception as error:
+            log.debug("%s was not there to be ended: %s", process.name, error)
+        self._processes.pop(process.name, None)
 
 
 def _is_role(pid: int) -> bool:

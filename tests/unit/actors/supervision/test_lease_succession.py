@@ -216,7 +216,7 @@ async def test_a_replaced_slice_is_ignored_at_once_then_refused_and_ends(config,
             assert first.machine._shared.records[MATCHER_0].counters == {}
             assert not stale.is_stopped
         await until(lambda: cluster.failures and first.machine.calm)
-        assert [str(reason) for reason in cluster.failures] == ["the coordinator has replaced this process"]
+        assert [str(reason) for reason in cluster.failures] == ["the coordinator has replaced this slice"]
         assert stale.is_stopped
         assert await delivers(first)
 

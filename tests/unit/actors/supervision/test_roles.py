@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
 
+from actors.runtime.following import ReplacedError
 from actors.supervision import roles as module
 from actors.supervision.roles import RoleActor
 from cluster.config import Config
-from cluster.messages import ACCESS_POINT, EXIT_POINT, MATCHER
+from cluster.errors import KittiwakeError
+from cluster.messages import ACCESS_POINT, EXIT_POINT, MATCHER, Peer
 from tests.unit.conversation import conversation
 
 
@@ -24,21 +28,25 @@ class Loading:
         self.started: list[str] = []
         monkeypatch.setattr(module, "_load_matcher", lambda: self._load("matcher"))
         monkeypatch.setattr(module, "_load_output", lambda: self._load("output"))
-        monkeypatch.setattr("actors.runtime.start.start_role", self._start)
-        monkeypatch.setattr(module, "prepare_process", lambda: None)
+        monkeypatch.setattr("actors.runtime.host.start_role", self._start)
+        self.failed: dict[str, Any] = {}
+        self.prepared, self.left = Mock(), Mock()
+        monkeypatch.setattr(module, "prepare_process", self.prepared)
+        monkeypatch.setattr(module, "leave", self.left)
 
     def _load(self, name: str) -> None:
         self.begun.append(name)
         assert self.leave[name].wait(60)
 
-    async def _start(self, peer: object, *_: object, **__: object) -> tuple[None, None, str]:
-        self.started.append(peer.layer)  # type: ignore[attr-defined]
-        return None, None, ""
+    async def _start(self, peer: Peer, *_: object, created: Any, failed: Any, **__: object) -> None:
+        self.started.append(peer.layer)
+        self.failed[peer.layer] = failed
+        created(Mock(stop=AsyncMock()))
 
     def start(self, actor: RoleActor, layer: str) -> asyncio.Task[None]:
         config = msgspec.json.encode(Config())
         place = ("127.0.0.1", 1)
-        return asyncio.create_task(actor.start(layer, 0, 1, config, b"secret", place, "127.0.0.1", ""))
+        return asyncio.create_task(actor.start(Peer(layer, 0), 1, config, b"secret", place, "127.0.0.1", ""))
 
     async def reaches(self, *begun: str) -> None:
         async with asyncio.timeout(120):
@@ -91,7 +99,7 @@ def test_one_that_is_taken_while_it_loads_waits_for_what_it_needs_alone(loading:
         loading.leave["matcher"].set()
         await starting
         await warming
-        assert loading.begun == ["matcher"] * 3, "asked once more, which is no harm"
+        assert loading.begun == ["matcher"] * 2
         assert loading.started == [ACCESS_POINT, MATCHER]
 
     story()
@@ -119,12 +127,28 @@ def test_one_that_never_waited_loads_what_its_layer_needs(
     story()
 
 
-def test_a_slice_does_not_become_another_one(loading: Loading) -> None:
-    @conversation
-    async def story() -> None:
-        actor = RoleActor()
-        await loading.start(actor, ACCESS_POINT)
-        with pytest.raises(AssertionError, match="a slice already, of layer access_point"):
-            await loading.start(actor, EXIT_POINT)
+@conversation
+async def test_only_a_slice_that_raises_ends_a_shared_process(loading: Loading) -> None:
+    actor = RoleActor()
+    loading.leave["matcher"].set()
+    for layer in (ACCESS_POINT, MATCHER, EXIT_POINT):
+        await loading.start(actor, layer)
+    loading.prepared.assert_called_once()
+    await actor.stop(Peer(MATCHER, 0), 1)
+    loading.failed[MATCHER](OSError("a late error of a stopped slice"))
+    loading.failed[EXIT_POINT](ReplacedError("its Stop is late"))
+    loading.left.assert_not_called()
+    loading.failed[ACCESS_POINT](ZeroDivisionError())
+    loading.left.assert_called_once()
 
-    story()
+
+@conversation
+async def test_a_slice_that_is_stopped_while_it_loads_does_not_start(loading: Loading) -> None:
+    actor = RoleActor()
+    starting = loading.start(actor, MATCHER)
+    await loading.reaches("matcher")
+    await actor.stop(Peer(MATCHER, 0), 1)
+    loading.leave["matcher"].set()
+    with pytest.raises(KittiwakeError, match="stopped while it started"):
+        await starting
+    assert loading.started == []

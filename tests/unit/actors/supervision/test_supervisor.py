@@ -15,10 +15,11 @@ from actors.storage.store import CoordinatorStore
 from actors.supervision import supervisor as module
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.supervisor import RaySupervisor
-from cluster.messages import MATCHER, Died, Event, Loads, Peer, SpawnFailed
+from cluster.messages import EXIT_POINT, MATCHER, Died, Event, Loads, Peer, SpawnFailed
 from tests.unit.conversation import conversation
 
 PEER = Peer(MATCHER, 3)
+OTHER = Peer(EXIT_POINT, 0)
 HERE = "10.0.0.1"
 
 
@@ -29,7 +30,7 @@ class Method:
         self._name, self._calls = name, calls
         self.result: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def remote(self) -> asyncio.Future[None]:
+    def remote(self, *_: object) -> asyncio.Future[None]:
         self._calls.append(self._name)
         return self.result
 
@@ -96,7 +97,7 @@ class Bench:
 
         return asyncio.run_coroutine_threadsafe(made(), self._loop).result()
 
-    async def _start(self, actor: Any, peer: Peer, incarnation: int, client_address: str) -> None:
+    async def _start(self, actor: Any, peer: Peer, incarnation: int, client_address: str, process: str) -> None:
         if self.held is not None:
             await self.held.wait()
         if self.starting is not None:
@@ -159,7 +160,8 @@ async def test_a_process_that_was_stopped_has_not_died(bench: Bench) -> None:
     await bench.settle()
     bench.supervisor.stop(PEER, 9)
     bench.actor().stop.result.set_result(None)
-    bench.actor().last.result.set_result(None)
+    await bench.settle()
+    bench.actor().last.result.set_exception(RuntimeError("killed"))
     await bench.settle()
     assert bench.told == []
     assert bench.actor().calls == ["last", "stop"]
@@ -268,7 +270,7 @@ async def test_one_that_gets_on_with_loading_is_told_of_until_it_is_there(bench:
     bench.held = asyncio.Event()
 
     class Loading:
-        def remote(self) -> asyncio.Future[tuple[float, str]]:
+        def remote(self, *_: object) -> asyncio.Future[tuple[float, str]]:
             answer = asyncio.get_running_loop().create_future()
             answer.set_result(next(used, (2.0, "")))
             return answer
@@ -303,6 +305,51 @@ async def test_what_is_not_there_need_not_be_ended(bench: Bench) -> None:
     bench.supervisor.kill(PEER, 8, HERE, 78)
     await bench.settle()
     assert (bench.killed, bench.told) == ([], [])
+
+
+async def share(bench: Bench) -> Actor:
+    """Start two slices in one process, and return its actor."""
+    bench.supervisor.spawn(PEER, 9, "", "", "shared-9")
+    bench.supervisor.spawn(OTHER, 10, "", "", "shared-9")
+    await bench.settle()
+    assert (len(bench.actors), len(bench.started)) == (1, 2)
+    return bench.actor()
+
+
+@going
+async def test_a_shared_process_ends_with_its_last_slice(bench: Bench) -> None:
+    actor = await share(bench)
+    actor.stop.result.set_result(None)
+    for slice_and_incarnation, killed in (((PEER, 9), []), ((OTHER, 10), [actor])):
+        bench.supervisor.stop(*slice_and_incarnation)
+        await bench.settle()
+        assert bench.killed == killed
+
+
+@going
+async def test_a_hung_shared_process_is_killed_once_and_all_its_slices_have_died(bench: Bench) -> None:
+    actor = await share(bench)
+    bench.supervisor.kill(PEER, 9, HERE, 77)
+    bench.supervisor.stop(OTHER, 10)
+    await bench.settle()
+    assert (bench.signals, bench.killed, actor.calls) == ([(77, signal.SIGKILL)], [actor], ["last"])
+    actor.last.result.set_exception(RuntimeError("killed"))
+    await bench.settle()
+    assert bench.told == [Died(PEER, 9, "killed"), Died(OTHER, 10, "killed")]
+
+
+@going
+async def test_a_new_coordinator_stops_and_adds_slices_in_the_shared_process(bench: Bench) -> None:
+    actor = bench.actors["matcher-3-9"] = Actor()
+    actor.stop.result.set_result(None)
+    bench.store.call("exit_point-0-10", "matcher-3-9")
+    bench.supervisor.stop(OTHER, 10)  # a slice that the stored view does not have
+    bench.supervisor.watch(PEER, 9, "shared-9")
+    await bench.settle()
+    bench.supervisor.spawn(OTHER, 11, "", "", "shared-9")
+    await bench.settle()
+    assert (list(bench.actors), bench.started, bench.killed) == (["matcher-3-9"], [(OTHER, 11, "")], [])
+    assert sorted(actor.calls) == ["last", "stop"]
 
 
 def test_a_number_is_a_roles_only_if_its_process_says_so() -> None:
