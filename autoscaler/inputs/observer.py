@@ -126,6 +126,7 @@ class Observer:
                     known.signals,
                     backlog_messages=round(messages * _publications_each(peer.layer, known.report.counters)),
                     backlog_bytes=size,
+                    rss_bytes=(known.signals.rss_bytes or 0) // observed.slices[peer].in_process or None,
                     partition=partitions.get(peer),
                 )
             )
@@ -140,7 +141,8 @@ class Observer:
             peer = Peer(one.layer, one.slot)
             known = self._known.get(peer)
             if known is not None and known.load is not None and one.useful_share is not None:
-                by_host[observed.slices[peer].host].append(known.load)
+                own = known.load.own / observed.slices[peer].in_process  # counts a shared process once
+                by_host[observed.slices[peer].host].append(known.load._replace(own=own))
         found = []
         for host, loads in by_host.items():
             if not loads:

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from cluster.config.documents import path_of
-from cluster.config.sections import Config
+from cluster.config.sections import Config, ProcessSettings
 
 LIVE_LIMITS = {
     "client_limits": ("connections", "waiting_clients", "subscriptions", "sources", "cluster_sources"),
@@ -32,6 +32,11 @@ PIPELINE_TABLES = "pipeline.tables"
 """The pipeline's only live key. The others need a new Spark session, or have secrets, which a reload would store."""
 _WEB_SOCKET = ("web.enabled", "web.host", "web.port")
 _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
+_LATER_DEFAULTS = [
+    ("pipeline", None),
+    *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),
+]
+"""Keys that a running cluster of an earlier release lacks, with the values that count as no change."""
 
 Fingerprints = Mapping[str, str]
 Changes = Mapping[str, Any]
@@ -47,7 +52,7 @@ def values_by_key(document: Mapping[str, Any]) -> dict[str, Any]:
         elif isinstance(value, dict) and (depth or _CERTIFICATE.fullmatch(f"{key}.key")):
             for name, inner in value.items():
                 yield from flatten(f"{key}.{name}", inner, 0)
-        elif (key, value) != ("pipeline", None):  # a running cluster of an earlier release lacks this key
+        elif (key, value) not in _LATER_DEFAULTS:
             yield key, value
 
     return dict(one for key, value in document.items() for one in flatten(key, value, 1))

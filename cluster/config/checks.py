@@ -108,6 +108,8 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("ray.grow", "needs ray.address, because a local Ray instance cannot add nodes")
     if config.ray.grow and config.autoscaler is None:
         yield ("ray.grow", "needs a scaling policy; name its file in `autoscaler`")
+    if config.processes.placement == "shared" and config.ray.address is not None:
+        yield ("processes.placement", "`shared` cannot be used with ray.address, where slices move between machines")
     lanes = config.lanes
     if not lanes.port_numbers:
         yield ("lanes.ports", f"{lanes.ports!r} is not a range of ports, such as 7500-7599")

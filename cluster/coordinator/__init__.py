@@ -13,6 +13,7 @@
     lease              when a standby coordinator may take over
 
     placement          chooses the machine for each slice, and the spares for each machine
+    sharing            chooses the process for each slice
     roster             starts and stops processes
     sessions           tracks where each client is logged in and where its durable session is stored
     logins             handles the connection points' session messages
@@ -24,6 +25,7 @@
     scaling            the `scale`, `plan` and `abort` requests
     repairs            restores the matcher grid after a failover
     balancing          moves slices to a machine that was added or has come back
+    splitting          splits a busy shared process, and merges quiet ones
     drains             moves everything off a machine
     recoveries         replaces dead slices
     arrivals           handles slices that join

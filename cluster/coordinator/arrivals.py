@@ -40,8 +40,9 @@ class Arrivals:
             for member in (*shared.view.members, *shared.stored.leaving):
                 serves = member.layer == CONNECTION_POINT
                 node = shared.stored.placed.get(member.incarnation, "")
+                process = shared.stored.processes.get(member.incarnation, "")
                 shared.records[member.peer] = SliceRecord(
-                    member.incarnation, 0, node, connected=False, accepts_clients=serves
+                    member.incarnation, 0, node, connected=False, accepts_clients=serves, process=process
                 )
 
     def start(self, *, cold: bool) -> None:
@@ -67,6 +68,7 @@ class Arrivals:
             # This slice was started for a scaling operation before the coordinator crashed.
             node = shared.stored.placed.get(join.incarnation, "")
             record = shared.records[peer] = SliceRecord(join.incarnation, shared.now_ms, node)
+            record.process = shared.stored.processes.get(join.incarnation, "")
             if shared.state is State.SERVING:
                 # Its view change has ended, and it may hold stale copies of subscriptions.
                 record.join = join

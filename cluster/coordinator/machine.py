@@ -17,7 +17,7 @@ current view, and a coordinator crash loses at most one step:
 A slice whose lane is down is *lost*: `status` reports it, and an uncommitted view change is aborted. A slice is *dead*
 when it is silent for `role_lost_ms` or its supervisor reports Died. Its process is then killed and a new incarnation
 takes its slot (`recovery.py`); scaling pauses until then. A dead matcher with a copy fails over instead
-(`recoveries.py`).
+(`recoveries.py`). Slices that share a process (`sharing.py`) die together.
 """
 
 from __future__ import annotations
@@ -51,12 +51,14 @@ from cluster.coordinator.requests import FORWARDED, Autoscaler, OperatorRequests
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.sharing import Sharing
 from cluster.coordinator.sinks import SinkReports
+from cluster.coordinator.splitting import Splitting
 from cluster.coordinator.start_gate import StartGate
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.stored_state import Operation, StoredState
-from cluster.coordinator.target import COPIES, sizes_in, slices_in
+from cluster.coordinator.target import COPIES, TargetError, sizes_in, slices_in
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
@@ -141,11 +143,12 @@ class Coordinator:
         if cold:
             shared.stored.reload = shared.stored.awaited = None
         placement = self._placement = Placement(shared, config)
-        roster = self._roster = Roster(shared, placement)
+        operations = self._operations = Operations(shared, history)
+        sharing = Sharing(shared, config, operations, can_share=can_share)
+        roster = self._roster = Roster(shared, placement, sharing)
         queries = self._queries = Queries()
         self._logins = Logins(shared)
         self._attributes = AttributeQueries(shared)
-        operations = self._operations = Operations(shared, history)
         waves = Waves(shared)
         newcomers = Newcomers(shared, roster)
         leavers = self._leavers = Leavers(shared, roster)
@@ -156,6 +159,9 @@ class Coordinator:
         repairs = self._repairs = Repairs(shared, operations, scaling)
         recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
         arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
+        if cold and shared.view is not None:
+            sharing.regroup()
+        self._splitting = Splitting(shared, config, operations, scaling) if sharing.placement == "auto" else None
         self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
         self.drains = Drains(shared, config, operations, scaling)
@@ -293,6 +299,8 @@ class Coordinator:
                 record.counters = counters
             case Report():
                 record.measured_before, record.measured = record.measured, message
+                if self._splitting is not None:
+                    self._splitting.reported()
             case Installed():
                 self._arrivals.installed(peer, message)
             case Rebuilt():
@@ -345,8 +353,17 @@ class Coordinator:
         """Return each started broker process with its incarnation (start number), in data-flow order."""
         return self._roster.processes()
 
+    def process_of(self, peer: Peer) -> str:
+        """Return the `Spawn.process` of a slice that `processes` lists."""
+        return self._shared.records[peer].process
+
     def ask(self, request: OperatorRequest) -> tuple[Answer, list[Instruction]]:
         """Serve an in-process request, such as the autoscaler's. The caller must execute the returned instructions."""
+        if self._splitting is not None and request.command == "scale":
+            try:
+                self._splitting.before_growth(msgspec.json.decode(request.arguments))
+            except TargetError as error:
+                return Answer(b"", str(error)), self._taken()
         return self._requests.answer(request, self.autoscaler), self._taken()
 
     def operation(self, number: int) -> Operation | None:

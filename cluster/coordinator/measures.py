@@ -25,7 +25,8 @@ class ClusterMeasures:
             for member in sorted(view.members, key=lambda member: member.peer):
                 record = shared.records.get(member.peer)
                 incarnation, measured = (0, None) if record is None else (record.incarnation, record.measured)
-                slices[member.peer] = Slice(incarnation, measured, member.host)
+                sharing = 1 if record is None else len(shared.in_process_of(member.peer))
+                slices[member.peer] = Slice(incarnation, measured, member.host, sharing)
         return Observed(
             shared.now_ms,
             0 if view is None else view.epoch,
@@ -61,7 +62,11 @@ class ClusterMeasures:
         for record in shared.records.values():
             if record.join is None:  # a process that waits for the store while starting exports no metrics yet
                 found |= record.counters
+        sharing = [peer for peer, one in observed.slices.items() if one.in_process > 1]
+        names = {shared.records[peer].process for peer in sharing}
+        found["slice_processes"] = len(observed.slices) - len(sharing) + len(names)
         for layer in DATA_LAYERS:
+            found[f"slices_shared_{layer}"] = sum(peer.layer == layer for peer in sharing)
             found[f"slices_{layer}"] = observed.sizes[layer]
             found[f"slices_wanted_{layer}"] = len(shared.stored.wanted.get(layer, ()))
             found[f"slices_lost_{layer}"] = len([peer for peer in {*lost, *dead} if peer.layer == layer])

@@ -8,8 +8,11 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.stored_state import Operation, Step
 from cluster.coordinator.target import Target, slots_of, target_of
 from cluster.coordinator.transition import Transition
+from cluster.messages import Log
 
 HISTORY = 100
+SPLIT, MERGE = "split", "merge"
+"""The values of `Operation.placement`."""
 
 
 class Operations:
@@ -33,7 +36,14 @@ class Operations:
         """Whether a scaling operation is in progress."""
         return self.present is not None and self.present.state == "running"
 
-    def begin(self, wanted: Target, strategy: str, minimum: int) -> Operation:
+    @property
+    def changes_placement(self) -> bool:
+        """Whether the current operation is a split or a merge."""
+        return self.present is not None and self.present.placement is not None
+
+    def begin(
+        self, wanted: Target, strategy: str, minimum: int, placement: str | None = None, cause: str | None = None
+    ) -> Operation:
         """Start a scaling operation, superseding any running one.
 
         `minimum` is the smallest number of key groups that must move between matchers to reach `wanted`.
@@ -47,8 +57,11 @@ class Operations:
         operation = self.present = Operation(stored.operation, wanted.slots, strategy, minimum, shared.now_ms)
         operation.former = slots_of(shared.in_force)
         operation.copies, operation.former_copies = len(wanted.grid), len(shared.in_force.serving)
+        operation.placement, operation.cause = placement, cause
         self.history = [*self.history, operation][-HISTORY:]
         shared.persist(operation)
+        if placement is not None:
+            shared.out.append(Log(f"starting a {placement} (operation {operation.number}): {cause}"))
         return operation
 
     def end(self, state: str, reason: str | None = None) -> None:
@@ -61,6 +74,9 @@ class Operations:
         operation.duration_ms = self._shared.now_ms - operation.started_ms
         self._shared.ledger.operation(state)
         self._shared.persist(operation)
+        if operation.placement is not None:
+            outcome = {"done": "is done", "aborted": f"was aborted: {reason}"}.get(state, "was superseded")
+            self._shared.out.append(Log(f"the {operation.placement} (operation {operation.number}) {outcome}"))
 
     def attach_transition(self) -> None:
         """Note that the membership change now starting is a step of the current scaling operation."""

@@ -58,6 +58,13 @@ class SliceRecord:
     counters: dict[str, int] = field(default_factory=dict)
     measured: Report | None = None
     measured_before: Report | None = None
+    process: str = ""
+    """The `Spawn.process` of this incarnation. After a failed start, the process in which to try again."""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the slice is starting or has joined, and has not been killed since."""
+        return self.is_starting or self.join is not None
 
     @property
     def moving(self) -> bool:

@@ -63,8 +63,10 @@ class Recoveries:
         return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.stored.replaced}
 
     def replace(self, dead: Sequence[Peer], reason: str) -> None:
-        """Kill these processes and start replacements. A running recovery restarts and includes them."""
+        """Kill these slices' processes and replace all slices in them. A running recovery restarts to include them."""
         shared = self._shared
+        neighbours = {other for peer in dead for other in shared.in_process_of(peer) if shared.in_view(other)}
+        dead = [*dead, *sorted(neighbours.difference(dead))]
         recovery = shared.recovery
         if recovery is None:
             recovery = shared.recovery = Recovery(shared.now_ms, self.dead_incarnations(), self._writes)
@@ -76,8 +78,9 @@ class Recoveries:
         # Persist first, so that a restarted coordinator does not treat these processes as alive.
         shared.stored.replaced = [(*peer, incarnation) for peer, incarnation in sorted(recovery.replaced.items())]
         shared.persist()
+        killed: set[str] = set()
         for peer in dead:
-            self._kill(peer)
+            self._kill(peer, killed)
         shared.stored.leaving = [member for member in shared.stored.leaving if member.peer not in dead]
         again = [peer for peer in dead if shared.in_force.member(peer) is not None]
         for peer in set(dead) - set(again):
@@ -104,8 +107,8 @@ class Recoveries:
         shared.stored.leaving = [*shared.stored.leaving, *dropped]
         shared.stored.repair = shared.stored.repair or shared.stored.target.shape
 
-    def _kill(self, peer: Peer) -> None:
-        """Kill a broker process, and make the others close their links to it."""
+    def _kill(self, peer: Peer, killed: set[str]) -> None:
+        """Kill a slice's process unless its name is in `killed`, and make the others close their links to the slice."""
         shared = self._shared
         record = shared.records[peer]
         shared.out += self._queries.lost(peer)
@@ -116,11 +119,12 @@ class Recoveries:
         if peer.layer == CONNECTION_POINT:
             shared.sessions.close_all(peer.slot)
         self._roster.disconnect(member)
-        if record.join is None:
+        if record.join is None or (record.process and record.process in killed):
             shared.out.append(Stop(peer, record.incarnation))
         else:
+            killed.add(record.process)
             shared.out.append(Kill(peer, record.incarnation, record.join.host, record.join.pid))
-        record.join = None
+        record.join, record.is_starting = None, False
 
     def connect(self) -> None:
         """Announce the new cluster membership once all replacement processes have joined."""

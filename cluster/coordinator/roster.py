@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from cluster.coordinator.placement import Placement
 from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.sharing import Sharing
 from cluster.messages import (
     CONNECTION_POINT,
     DATA_LAYERS,
@@ -36,8 +37,9 @@ def send_witnesses(shared: SharedState) -> None:
 class Roster:
     """Emits the instructions that start and stop broker processes, and lists the processes in `SharedState.records`."""
 
-    def __init__(self, shared: SharedState, placement: Placement) -> None:
+    def __init__(self, shared: SharedState, placement: Placement, sharing: Sharing) -> None:
         self._shared = shared
+        self._sharing = sharing
         self._placement = placement
 
     def spawn(self, peers: Sequence[Peer]) -> None:
@@ -46,7 +48,14 @@ class Roster:
         former = {peer: shared.records[peer].node for peer in peers if peer in shared.records}
         for peer in peers:
             shared.stored.incarnation += 1
-            shared.records[peer] = SliceRecord(shared.stored.incarnation, shared.now_ms, is_starting=True)
+            incarnation = shared.stored.incarnation
+            process = self._sharing.process_for(peer, incarnation)
+            shared.records[peer] = SliceRecord(incarnation, shared.now_ms, is_starting=True, process=process)
+        # A dead slice stays in the stored view until its recovery ends, and a new coordinator must know its neighbours.
+        members = () if shared.view is None else shared.view.members
+        known = {one.incarnation: shared.stored.processes.get(one.incarnation) for one in members}
+        known |= {record.incarnation: record.process for record in shared.records.values()}
+        shared.stored.processes = {incarnation: name for incarnation, name in known.items() if name}
         self._start(peers, former)
 
     def _start(self, peers: Sequence[Peer], former: Mapping[Peer, str]) -> None:
@@ -60,7 +69,7 @@ class Roster:
             record = shared.records[peer]
             if record.node or not shared.machines.are_reported:
                 address = shared.stored.client_addresses.get(peer.slot, "") if peer.layer == CONNECTION_POINT else ""
-                shared.out.append(Spawn(peer, record.incarnation, address, record.node))
+                shared.out.append(Spawn(peer, record.incarnation, address, record.node, record.process))
 
     def move_starts(self) -> None:
         """Start the processes that are waiting for a usable machine, or whose machine went down while they started."""

@@ -63,7 +63,23 @@ class ScaleRequests:
         number: int = self.scale({"replace": [list(peer)], "strategy": self._waves.relocation_strategy()})["operation"]
         return number
 
-    def _begin(self, wanted: Target, strategy: str, *, names_matchers: bool) -> dict[str, Any]:
+    def move(self, peers: Collection[Peer], sizes: Mapping[str, int], placement: str, cause: str) -> None:
+        """Start a split or a merge, which is like `evacuate` but takes as few view changes as possible."""
+        shared = self._shared
+        wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
+        # A single view change with very many subscriptions would not be prepared within its time limit.
+        strategy = "all_at_once" if self._waves.subscription_bytes() <= shared.settings.wave_bytes else "waves"
+        self._begin(wanted, strategy, placement, cause, names_matchers=True)
+
+    def _begin(
+        self,
+        wanted: Target,
+        strategy: str,
+        placement: str | None = None,
+        cause: str | None = None,
+        *,
+        names_matchers: bool,
+    ) -> dict[str, Any]:
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
         if lost:
@@ -72,7 +88,7 @@ class ScaleRequests:
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
         if shared.stored.repair is not None and names_matchers:
             shared.stored.repair = wanted.shape
-        operation = self._operations.begin(wanted, strategy, minimum)
+        operation = self._operations.begin(wanted, strategy, minimum, placement, cause)
         self._waves.begin()
         self._steps.advance()
         return {"operation": operation.number, "wanted": wanted.slots}

@@ -54,6 +54,15 @@ class SharedState:
         """The processes that were removed from the cluster view but have not stopped yet."""
         return {member.peer for member in self.stored.leaving}
 
+    def in_process_of(self, peer: Peer) -> list[Peer]:
+        """Return this slice and the running slices that share its process."""
+        name = self.records[peer].process
+        if not name:
+            return [peer]
+        return [
+            other for other, one in self.records.items() if one.process == name and (one.is_running or other == peer)
+        ]
+
     def lost(self, record: SliceRecord) -> bool:
         """Return whether a broker process has joined but is currently unreachable."""
         return record.join is not None and (not record.connected or self.silent(record))

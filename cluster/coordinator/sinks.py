@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from cluster.config import Config
 from cluster.config.sinks import Sink
-from cluster.coordinator.shared import SharedState
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
+
+if TYPE_CHECKING:
+    from cluster.coordinator.shared import SharedState
 
 SILENT_MS = 15_000
 """After this long without a report, the sinks count as down."""

@@ -13,14 +13,16 @@ without any receiver that is still missing. The health verdict reports both.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cluster.config import Config
 from cluster.coordinator.records import State
-from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SinkReports
 from cluster.messages import AdmitPublishers, Send
 from cluster.wire.results import PUBLISHER_PREFIX
+
+if TYPE_CHECKING:
+    from cluster.coordinator.shared import SharedState
 
 SINKS, UPLINK = "sinks", "uplink"
 """The receivers that run outside the cluster's own processes."""

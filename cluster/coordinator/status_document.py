@@ -13,8 +13,16 @@ from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.recovery import Recovery
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
-from cluster.messages import MATCHER, Peer
+from cluster.messages import MATCHER, Peer, Report
 from cluster.metrics.aggregates import of_cluster, of_slices, totals
+
+
+def _with_memory_share(report: Report, slices: int) -> Report:
+    """Divide the memory of a shared process equally among its slices, so that sums count it once."""
+    share = report.counters.get("resident_bytes", 0) // slices
+    return (
+        report if slices == 1 else msgspec.structs.replace(report, counters=report.counters | {"resident_bytes": share})
+    )
 
 
 class StatusDocument:
@@ -40,7 +48,7 @@ class StatusDocument:
         """Return the cluster status, with one row per process. The arguments describe the coordinator's own process."""
         shared = self._shared
         pairs = {
-            peer: (record.measured_before, record.measured)
+            peer: (record.measured_before, _with_memory_share(record.measured, len(shared.in_process_of(peer))))
             for peer, record in sorted(shared.records.items())
             if record.measured is not None
         }
@@ -106,6 +114,7 @@ class StatusDocument:
             row |= {
                 "host": record.join.host if machine is None else machine.address,
                 "pid": record.join.pid,
+                "shared_process": record.process if len(self._shared.in_process_of(peer)) > 1 else None,
                 "incarnation": record.join.incarnation,
                 "address": f"{record.join.host}:{record.join.port}",
                 "client_address": record.join.client_address or None,

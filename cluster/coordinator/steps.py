@@ -82,7 +82,7 @@ class Steps:
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
             full,
-            self._waves.groups(shared.stored.strategy, owners),
+            self._waves.groups(shared.stored.strategy, owners, is_urgent=self._operations.changes_placement),
         )
         if view is not None:
             return view

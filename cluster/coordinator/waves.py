@@ -7,7 +7,8 @@ by one Tick to let the queues drain. After a fast switch, the next wave starts i
 configured limit.
 
 Waves that only fill new copies are limited by bytes alone. A filling matcher delays no publication and adds no capacity
-until it is complete, so small waves would only prolong an overload.
+until it is complete, so small waves would only prolong an overload. The same holds for a split, which frees the shared
+process only with its last wave, and a merge has no load to consider.
 """
 
 from __future__ import annotations
@@ -45,10 +46,11 @@ class Waves:
         else:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
-    def groups(self, strategy: str, owners: bytes) -> int:
+    def groups(self, strategy: str, owners: bytes, *, is_urgent: bool = False) -> int:
         """Return how many subscription hash buckets the next scaling step may move.
 
-        `owners` is the assignment of key groups to matchers at the end of the scaling operation.
+        `owners` is the assignment of key groups to matchers at the end of the scaling operation. With `is_urgent`,
+        only the bytes limit a wave.
         """
         if strategy != "waves":
             return KEY_GROUPS
@@ -58,7 +60,7 @@ class Waves:
         filled = max(len(tables) - len(view.serving), 1) if only_fills else 1
         held = self.subscription_bytes() * filled
         by_bytes = KEY_GROUPS if not held else self._shared.settings.wave_bytes * KEY_GROUPS // held
-        return max(min(KEY_GROUPS if only_fills else self._groups, by_bytes), 1)
+        return max(min(KEY_GROUPS if only_fills or is_urgent else self._groups, by_bytes), 1)
 
     def relocation_strategy(self) -> str:
         """Return the strategy for moving slices to another machine, which must not stop the traffic.

@@ -498,6 +498,14 @@ STATE = (
 
 CLUSTER = (
     _gauge("slices", COORDINATOR, "Slices in the view, by layer.", _of_layers("slices"), labels=("layer",)),
+    _gauge(
+        "slices_shared",
+        COORDINATOR,
+        "Slices in the view that share their process with another slice, by layer.",
+        _of_layers("slices_shared"),
+        labels=("layer",),
+    ),
+    _gauge("slice_processes", COORDINATOR, "Processes that host the slices in the view."),
     _gauge("matcher_partitions", COORDINATOR, "Partitions of the subscriptions: the number of matchers in one copy."),
     _gauge("matcher_copies", COORDINATOR, "Complete replicas of the matcher layer, which share the publication load."),
     _gauge(

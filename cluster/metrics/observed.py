@@ -18,6 +18,8 @@ class Slice:
     incarnation: int
     report: Report | None
     host: str = ""
+    in_process: int = 1
+    """The number of slices in its process. Each reports the CPU time and the memory of the whole process."""
 
 
 @dataclass(frozen=True, slots=True)

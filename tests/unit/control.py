@@ -68,10 +68,15 @@ class Control:
     """
 
     def __init__(
-        self, config: Config, memory: StoredState | None = None, history: list[Operation] | None = None
+        self,
+        config: Config,
+        memory: StoredState | None = None,
+        history: list[Operation] | None = None,
+        *,
+        can_share: bool = False,
     ) -> None:
-        self.config = config
-        self.machine = Coordinator(config, memory, history or [])
+        self.config, self.can_share = config, can_share
+        self.machine = Coordinator(config, memory, history or [], can_share=can_share)
         self.running: dict[Peer, int] = {}
         self.pending: list[Send | Spawn] = []
         self.silent: set[Peer] = set()
@@ -249,8 +254,10 @@ class Control:
         assert self._memory is not None, "nothing is on disk"
         history = [decode_operation(self._entries[number]) for number in sorted(self._entries)]
         again = Control.__new__(Control)
-        again.config = self.config
-        again.machine = Coordinator(self.config, decode_state(self._memory), history, cold=cold)
+        again.config, again.can_share = self.config, self.can_share
+        again.machine = Coordinator(
+            self.config, decode_state(self._memory), history, cold=cold, can_share=self.can_share
+        )
         again.running = {} if cold else dict(self.running)
         again.pending = []
         again.silent = set()

@@ -236,6 +236,7 @@ def test_the_status_tells_what_is_known() -> None:
         "partition": 0,
         "state": "serving",
         "pid": 99,
+        "shared_process": None,
         "incarnation": INCARNATIONS[Peer(MATCHER, 0)],
         "address": "host:4003",
         "client_address": None,

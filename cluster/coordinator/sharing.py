@@ -1,0 +1,57 @@
+"""Chooses the process in which a slice starts.
+
+* With `separate`, each slice has its own process, and with `shared` all are in one.
+* With `auto`, a cluster with one slice per layer starts in one process. A slice that is added later gets its own,
+  unless a merge (`splitting.py`) brings it to the connection point. A connection point's process therefore always has a
+  name, even while nothing else runs in it.
+* The slices of a lost process start again together, in a process with a new name.
+"""
+
+from __future__ import annotations
+
+from cluster.config import Config
+from cluster.coordinator.operations import MERGE, Operations
+from cluster.coordinator.records import State
+from cluster.coordinator.shared import SharedState
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer
+
+
+class Sharing:
+    """Decides `Spawn.process`.
+
+    Attributes:
+        placement: The effective `processes.placement`.
+    """
+
+    def __init__(self, shared: SharedState, config: Config, operations: Operations, *, can_share: bool) -> None:
+        self._shared = shared
+        self._operations = operations
+        self.placement = config.processes.placement if can_share and config.starts_shared else "separate"
+
+    def regroup(self) -> None:
+        """Discard the placement of a cluster that was stopped, so that its slices start like those of a new one."""
+        shared = self._shared
+        is_small = len(shared.in_force.members) == len(DATA_LAYERS)
+        for record in shared.records.values():
+            record.process = "stopped" if is_small else ""
+
+    def process_for(self, peer: Peer, incarnation: int) -> str:
+        """Return the process for a slice's next incarnation, before that incarnation has a record."""
+        if self.placement == "separate":
+            return ""
+        shared, new = self._shared, f"shared-{incarnation}"
+        records = shared.records
+        running = [record.process for record in records.values() if record.process and record.is_running]
+        if self.placement == "shared" or shared.state is State.GATHERING:
+            return running[0] if running else new
+        if peer in records and (former := records[peer].process):
+            if former in running:
+                return former
+            for record in records.values():  # the neighbours follow, even if their start is retried later
+                if record.process == former:
+                    record.process = new
+            return new
+        operation = self._operations.present
+        if peer not in records and operation is not None and operation.placement == MERGE:
+            return records[Peer(CONNECTION_POINT, operation.wanted[CONNECTION_POINT][0])].process
+        return new if peer.layer == CONNECTION_POINT else ""

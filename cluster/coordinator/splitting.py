@@ -1,0 +1,135 @@
+"""Splits a shared process that stays busy, and merges separate processes that stay quiet.
+
+Both are ordinary scaling operations that replace the access point, the matcher and the exit point. The connection point
+keeps its process, so no client reconnects. `sharing.py` chooses where the replacements start.
+
+The cluster does not flap, because it merges only when the separate processes together use less than half of what makes
+the shared one busy, and the same load costs less in one process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import takewhile
+
+from cluster.config import Config
+from cluster.coordinator.operations import MERGE, SPLIT, Operations
+from cluster.coordinator.records import State
+from cluster.coordinator.scaling import ScaleRequests
+from cluster.coordinator.shared import SharedState
+from cluster.coordinator.target import COPIES, PLURALS, TargetError, sizes_in
+from cluster.messages import CONNECTION_POINT, Log, Peer
+from cluster.metrics.aggregates import rate
+
+SETBACK = 10
+"""Each second that is not busy, or not quiet, takes this many off the count. A reset would be simpler, but then a
+compaction every few minutes would prevent a merge for ever."""
+RETRY_FACTOR, DOUBLINGS = 12, 6
+"""The pause after an aborted split or merge in units of `split_after_s`, and how often repeated aborts double it."""
+
+
+class Splitting:
+    """Counts the busy and the quiet time in the slices' reports, and starts splits and merges."""
+
+    def __init__(self, shared: SharedState, config: Config, operations: Operations, scaling: ScaleRequests) -> None:
+        self._shared = shared
+        self._settings = config.processes
+        self._operations = operations
+        self._scaling = scaling
+        self._busy_ms = self._quiet_ms = self._counted_ms = 0
+        self._operation = 0  # the last one whose outcome has been seen
+        self._resume_ms = 0
+        self._is_single_core_logged = False
+
+    def reported(self) -> None:
+        """Count the time since the previous report of any slice, and split or merge if that is due."""
+        shared, settings = self._shared, self._settings
+        passed_ms = shared.now_ms - self._counted_ms if self._counted_ms else 0
+        self._counted_ms = shared.now_ms
+        cores = self._cores_used() if self._may_begin() else None
+        if cores is None:
+            self._busy_ms = self._quiet_ms = 0
+            return
+        guests, outsiders = self._guests(), self._outsiders()
+        busiest = max((cores[peer] for peer in guests), default=0.0)
+        total = sum(used / len(shared.in_process_of(peer)) for peer, used in cores.items())
+        is_busy, is_quiet = busiest >= settings.busy_cores, bool(outsiders) and total < settings.busy_cores / 2
+        self._busy_ms = max(self._busy_ms + passed_ms * (1 if is_busy else -SETBACK), 0)
+        self._quiet_ms = max(self._quiet_ms + passed_ms * (1 if is_quiet else -SETBACK), 0)
+        if self._busy_ms >= 1000 * settings.split_after_s:
+            self._busy_ms = 0
+            self._split(f"the shared process has been busy for {settings.split_after_s:g} s ({busiest:.2f} cores)")
+        elif self._quiet_ms >= 1000 * settings.merge_after_s:
+            cause = f"the processes have been quiet for {settings.merge_after_s:g} s ({total:.2f} cores in total)"
+            self._scaling.move(outsiders, self._sizes(), MERGE, cause)
+
+    def before_growth(self, sizes: Mapping[str, object]) -> None:
+        """Start a split instead, and raise TargetError, if the autoscaler asks to grow a cluster that can be split.
+
+        The split may be all that is needed, and only the reports that follow it can show that.
+        """
+        if not self._may_begin() or not self._guests():
+            return
+        present = sizes_in(self._shared.stored.target)
+        grows = any(isinstance(size, int) and size > present.get(name, size) for name, size in sizes.items())
+        if grows and self._split("the autoscaler asks for more slices"):
+            raise TargetError(f"the shared process is split first (operation {self._shared.stored.operation})")
+
+    def _split(self, cause: str) -> bool:
+        shared = self._shared
+        reports = [record.measured for record in shared.records.values()]
+        if any(report is not None and report.node is not None and report.node[1] < 2 for report in reports):
+            if not self._is_single_core_logged:
+                self._is_single_core_logged = True
+                shared.out.append(Log(f"{cause}, but a split would not help with only one core"))
+            return False
+        self._scaling.move(self._guests(), self._sizes(), SPLIT, cause)
+        return True
+
+    def _may_begin(self) -> bool:
+        """Return whether nothing else is changing, and the pause after an aborted split or merge is over."""
+        shared = self._shared
+        if shared.state is not State.SERVING or self._operations.running or shared.stored.repair is not None:
+            return False
+        if shared.transition is not None or shared.recovery is not None or shared.stored.leaving:
+            return False
+        if self._operation != shared.stored.operation:
+            self._operation = shared.stored.operation
+            self._busy_ms = self._quiet_ms = 0
+            latest = reversed(self._operations.history)
+            aborts = len(list(takewhile(lambda one: one.placement and one.state == "aborted", latest)))
+            factor = RETRY_FACTOR << min(aborts - 1, DOUBLINGS) if aborts else 0
+            self._resume_ms = shared.now_ms + round(1000 * factor * self._settings.split_after_s)
+        return shared.now_ms >= self._resume_ms and not any(map(shared.lost, shared.records.values()))
+
+    def _cores_used(self) -> dict[Peer, float] | None:
+        """Return the CPU use of each slice's whole process, or None until every slice has reported twice."""
+        shared, samples = self._shared, {}
+        for peer, record in shared.records.items():
+            report = record.measured
+            if report is None or (used_us := rate((record.measured_before, report), "cpu_us")) is None:
+                return None
+            samples[peer] = report.at_ms, used_us / 1e6
+        # The slices of a process report at different times on the same clock, and the latest report counts.
+        return {peer: max(samples[one] for one in shared.in_process_of(peer))[1] for peer in samples}
+
+    def _guests(self) -> list[Peer]:
+        """Return the slices that a split would move."""
+        shared = self._shared
+        return [one for one in shared.records if one.layer != CONNECTION_POINT and len(shared.in_process_of(one)) > 1]
+
+    def _outsiders(self) -> list[Peer]:
+        """Return the slices that a merge would move. There are none unless each layer has one slice."""
+        shared = self._shared
+        home = shared.records[shared.in_force.peers(CONNECTION_POINT)[0]].process
+        if not home or set(self._sizes().values()) != {1}:
+            return []
+        return [peer for peer, record in shared.records.items() if record.process != home]
+
+    def _sizes(self) -> dict[str, int]:
+        """Return the layer sizes to keep. A move that was aborted between two waves has left both sets of slices."""
+        last = self._operations.history[-1] if self._operations.history else None
+        if last is None or last.placement is None or last.state != "aborted":
+            return sizes_in(self._shared.stored.target)
+        sizes = {name: len(last.wanted[layer]) for name, layer in PLURALS.items()}
+        return sizes | {"matchers": sizes["matchers"] // last.copies, COPIES: last.copies}
