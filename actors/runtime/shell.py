@@ -46,6 +46,7 @@ from cluster.messages import (
     AppendOutput,
     Authenticate,
     Broadcast,
+    ClientReads,
     CloseClient,
     Connect,
     CutOutput,
@@ -330,7 +331,11 @@ class Shell:
         uvloop runs no timers for seconds while thousands of sockets are readable. Without ticks there are no
         heartbeats, and the coordinator would declare this process dead.
         """
-        self.dispatch(event)
+        if type(event) is ClientReads and not self._drain_due:  # a whole batch, so no more input will follow
+            self.handle(event, perf_counter_ns())
+            self._drain()
+        else:
+            self.dispatch(event)
         if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS and self._ticker is not None and not self.is_stopped:
             self._ticker.cancel()
             self._tick()

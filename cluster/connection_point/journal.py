@@ -282,6 +282,8 @@ class Journal:
     def __init__(self) -> None:
         self.waits_for = ""
         """Why the oldest pending batch cannot be written (see `WritesWait`), or "" if nothing prevents it."""
+        self.is_due = False
+        """Whether the next `take` closes the current batch. Clear it to postpone the batch to the next tick."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._changed_quietly: dict[Journalled, None] = {}
@@ -303,8 +305,8 @@ class Journal:
 
     @property
     def has_callbacks(self) -> bool:
-        """Whether a callback waits for the current batch to be written."""
-        return bool(self._actions)
+        """Whether a callback waits for the current batch, and that batch is due."""
+        return self.is_due and bool(self._actions)
 
     @property
     def is_backlogged(self) -> bool:
@@ -314,6 +316,7 @@ class Journal:
     def write(self, write: Write) -> None:
         """Add a write to the current batch."""
         self._writes.append(write)
+        self.is_due = True
 
     def changed(self, one: Journalled, *, can_wait: bool = False) -> None:
         """Mark an object as changed, so that its writes are gathered into the current batch.
@@ -322,11 +325,13 @@ class Journal:
             can_wait: Keep the batch open until another change needs the disk, or until the next tick.
         """
         (self._changed_quietly if can_wait else self._changed)[one] = None
+        self.is_due |= not can_wait
 
     def tick(self) -> None:
         """Include the deferred, non-urgent changes in the next batch of disk writes."""
         if self._changed_quietly:
             self._changed |= self._changed_quietly
+        self.is_due = bool(self._writes or self._changed or self._actions)
 
     def gone(self, one: Journalled) -> None:
         """Stop collecting the pending writes of an object that was deleted."""
@@ -340,6 +345,7 @@ class Journal:
     def then(self, action: Callable[[], None]) -> None:
         """Call `action` once the current batch is on disk."""
         self._actions.append(action)
+        self.is_due = True
 
     def when(self, number: int, action: Callable[[], None]) -> None:
         """Call `action` once the batch with this number is on disk, or immediately if it already is."""
@@ -354,12 +360,15 @@ class Journal:
             next(batch for known, batch in self._batches if known == number).actions.append(action)
 
     def take(self) -> Store | None:
-        """Close the current batch and return the instruction to write it; None if it has no writes or callbacks.
+        """Close the current batch and return the instruction to write it; None if it is empty or not due.
 
         While an earlier batch waits for the store, the current batch stays open. An object that keeps changing then
         adds one write, however long the wait lasts.
         """
-        if self.waits_for or not (self._writes or self._changed or self._actions):
+        if not self.is_due or self.waits_for:
+            return None
+        self.is_due = False
+        if not (self._writes or self._changed or self._actions):
             return None
         batch = _Batch(actions=self._actions)
         writes, self._writes, self._actions = self._writes, [], []

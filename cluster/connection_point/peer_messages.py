@@ -237,6 +237,7 @@ class PeerMessages:
             case Drain():
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
+                parts.journal.tick()  # no other tick may follow
                 for connection in list(self._table.connections.values()):
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
             case _:

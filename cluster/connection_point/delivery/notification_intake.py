@@ -88,6 +88,8 @@ class NotificationIntake:
         if duplicates:
             self._counters["duplicates"] += len(duplicates)
         sessions, splits = self._table.sessions, SplitMessages(message.splits) if message.splits else None
+        # Rules consume most readings without a result. If no publisher waits either, one sync per tick is enough.
+        can_wait = message.can_wait and not self._journal.is_due
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
@@ -107,13 +109,17 @@ class NotificationIntake:
             if session.folds and len(chunk):
                 chunk, results = self._folds.take(session, chunk)
                 if results is not None:
+                    can_wait &= session.durable is None
                     self._enqueue(session, results, exit_point, message, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
+                can_wait &= session.durable is None
                 self._enqueue(session, chunk, exit_point, message, runs)
+        if can_wait:
+            self._journal.is_due = False
         self._tokens.received(exit_point, message)
 
     def discard_publishers(self, finished: list[Key]) -> None:

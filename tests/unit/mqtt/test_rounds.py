@@ -21,9 +21,10 @@ from cluster.messages import (
     Peer,
     Publications,
     Send,
+    Store,
 )
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.packets import PubackPacket, PublishPacket, PubrecPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, PubrecPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.users.document import Limits
 from cluster.wire import frames
@@ -90,6 +91,29 @@ def test_a_round_is_one_run_and_subscribers_see_each_device(qos):
     assert notified(fleet) == [(f"device-{number}", 2) for number in DEVICES]
     assert [packet.topic for packet in fleet.got(1)] == [str(number) for number in DEVICES[1:]]
     assert fleet.assembly.roles[fleet.peer].machine.parts.recent.taken_us("device-3", 2) is not None
+    assert fleet.gauges()["in_flight"] == 0
+
+
+@pytest.mark.parametrize(("qos", "value", "syncs"), [(0, 2, 0), (1, 2, 1), (0, 50, 1)])
+def test_a_durable_rule_syncs_at_once_only_for_a_result_or_a_waiting_publisher(qos, value, syncs):
+    fleet = Fleet(9, properties=Properties(session_expiry_interval=60))
+    fleet.send({9: SubscribePacket(1, (TopicRequest("where/* then when value > 40 per topic/#", 1),))})
+    fleet.wait(100)
+    publish(fleet, 1)
+    fleet.wait(200)
+    batches = []
+
+    def record(_, instructions):
+        batches.extend(one for one in instructions if isinstance(one, Store))
+        return instructions
+
+    fleet.assembly.instruct = record
+    publish(fleet, value, qos)
+    fleet.settle()
+    assert len(batches) == syncs
+    assert len(fleet.got(9)) == len(DEVICES) * (value > 40)
+    fleet.wait(50)
+    assert batches
     assert fleet.gauges()["in_flight"] == 0
 
 
