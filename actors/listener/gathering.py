@@ -1,7 +1,8 @@
 """Delays the small messages of many clients by a few milliseconds, so that the cluster handles them as one batch.
 
-A batch causes seven wakeups in four processes, which cost about 0.5 ms of CPU time whether it holds one publication or
-fifty. Devices send one reading at a time, so without this delay almost every reading would be a batch of its own.
+A batch has a fixed cost of about 0.5 ms of CPU time on its way through the four layers, whether it holds one
+publication or fifty. Devices send one reading at a time, so without this delay almost every reading would be a batch of
+its own.
 
 A read is *sporadic* if it is small and its client was idle before it. Only sporadic reads are delayed, and only while
 their rate is high. No latency is added in a quiet cluster, for a high-volume client, or for a client that sends its
