@@ -19,6 +19,7 @@ import stat
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +37,6 @@ from actors.startup.run_files import forget_run_file, mark_ending
 from actors.startup.run_record import DEAD_S, delete_record, has_coordinator, read_record
 from actors.storage import output_lock
 from actors.storage.shared_store import open_store
-from actors.storage.store_import import check_imported
 from actors.storage.stored_users import check_stored_users
 from actors.storage.users_file import UsersFile
 from actors.supervision.spares import PREFIX
@@ -45,7 +45,6 @@ from autoscaler.grid import Grid
 from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
-from autoscaler.stages.partitioning import initial_grid
 from cluster.admin import Admin
 from cluster.client.address import join_url, parse_address
 from cluster.config import Config
@@ -125,12 +124,16 @@ async def launch(
         KittiwakeError: A port or the data directory is in use, or a role failed to start. Anything already started is
             stopped.
     """
+    if find_spec("numpy") is None:  # only the actors import it, and their errors would not name the missing extra
+        raise ModuleNotFoundError("No module named 'numpy'", name="numpy")
     config, policy = with_policy(config)
     users = None
     if config.store.url is None:
         users = UsersFile(config, log.warning if say is None else say)
         users.check()
     else:  # the coordinator reads the users from the store
+        from actors.storage.store_import import check_imported
+
         with open_store(config) as store:
             if read_record(store) is not None and await has_coordinator(store, DEAD_S):
                 raise KittiwakeError(f"cluster {config.name!r} is running already; `kittiwake stop` ends it")
@@ -229,6 +232,8 @@ def follow(config: Config, policy: ScalingPolicy) -> Config:
     A layer starts with the policy's initial_replicas, or else the configured size, clamped to min_replicas and
     max_replicas. For matchers these values count processes, and the nearest allowed grid is used.
     """
+    from autoscaler.stages.partitioning import initial_grid  # needs numpy
+
     initial = {}
     for layer in LAYERS:
         one = policy.layers.of(layer)

@@ -9,13 +9,16 @@ import asyncio
 import secrets
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from actors.storage.users_file import stamp_of
 from cluster.config import read_lines, settings_from
 from cluster.errors import ConfigError
 from cluster.files import replace_file
-from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import PrivacySettings
+
+if TYPE_CHECKING:
+    from cluster.uplink.privacy.rules import Privacy
 
 SECTION = "privacy"
 SALT_FILE = "privacy.salt"

@@ -1,7 +1,7 @@
 """Connects a running broker to its upstream, with the owner's privacy rules.
 
 `kittiwake edge` and `kittiwake up` both run it in their own process, so a site that outgrows the edge keeps its file,
-its data directory and its outbox.
+its data directory and its outbox. The uplink's code is imported only if there is an upstream.
 """
 
 from __future__ import annotations
@@ -11,33 +11,31 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from actors.commands.admin_client import admin_of
 from actors.connecting import local_connector
-from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.edge.settings import EdgeSettings
 from actors.startup.run_files import read_run_file
-from actors.uplink.connection import Dialer
-from actors.uplink.gateway import OUTBOX_FILE, Gateway, running_gateway, topic_prefix
 from cluster.config import Config, MqttPayload
-from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.coordinator.start_gate import SINKS, UPLINK
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.language.printer import text_of
 from cluster.language.tree import member_of
 from cluster.metrics.series import Series
 from cluster.readings.devices import with_devices
-from cluster.uplink.metrics import uplink_series
-from cluster.uplink.privacy.results import definitions_of, with_definitions, with_private_input_excluded
-from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
+from cluster.uplink.settings import OUTBOX_FILE, topic_prefix
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import internal_secret
 from cluster.wire.results import NAME_ATTRIBUTE
+
+if TYPE_CHECKING:
+    from actors.uplink.gateway import Gateway
+    from cluster.uplink.privacy.rules import Privacy
 
 SUBSCRIBE_S = 10.0
 """How long the start waits for the uplink's local subscriptions."""
@@ -66,6 +64,9 @@ class Site:
         self._gateway: Gateway | None = None
         self.config = config
         if settings.upstream is not None:
+            from actors.uplink.connection import Dialer
+            from cluster.uplink.privacy.results import with_private_input_excluded
+
             if config.is_detached:
                 raise ConfigError("upstream: a cluster with store.url and ray.address forwards with `kittiwake link`")
             Dialer.to(settings.upstream)
@@ -78,6 +79,10 @@ class Site:
         return [SINKS] if self.settings.upstream is None else [SINKS, UPLINK]
 
     def privacy_compiler(self, salt: bytes) -> Callable[[PrivacySettings], Privacy]:
+        from cluster.connection_point.mqtt.payload_rules import payload_reader
+        from cluster.uplink.privacy.results import definitions_of
+        from cluster.uplink.privacy.rules import Privacy
+
         config = with_devices(self.config)
         # The webhooks of the web server apply their presets even if no payload rule names them.
         webhooks = [MqttPayload(preset=one) for one in WEBHOOK_PRESETS if config.web.api]
@@ -89,6 +94,8 @@ class Site:
 
     def series(self) -> Iterator[Series]:
         """Yield the metrics of the uplink, in both directions."""
+        from cluster.uplink.metrics import uplink_series
+
         uplinks = {} if self._gateway is None else self._gateway._asdict()
         return uplink_series({direction: one.status() for direction, one in uplinks.items() if one is not None})
 
@@ -108,6 +115,11 @@ class Site:
                 )
             yield
             return
+        from actors.edge.control import UplinkReport, serving_uplink
+        from actors.uplink.connection import Dialer
+        from actors.uplink.gateway import running_gateway
+        from cluster.uplink.privacy.results import definitions_of, with_definitions
+
         run = read_run_file(config)
         admin = admin_of(run, config=config)
         # Edges with the default name would take the connection from each other, and the drawn id is unique.

@@ -18,7 +18,6 @@ from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.links.brokers import Broker, broker_of, cluster_id
 from actors.links.health import links_directory
 from actors.uplink.connection import log, uptime_us
-from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
 from cluster.health import faults_of
@@ -29,7 +28,7 @@ from cluster.mqtt.payloads import PayloadReader
 from cluster.uplink.metrics import uplink_series
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.reading import NoPrivacyRules, PrivacyRules
-from cluster.uplink.settings import BrokerSettings, OutboxSettings
+from cluster.uplink.settings import INBOX_FILE, OUTBOX_FILE, BrokerSettings, OutboxSettings
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,16 +17,18 @@ import signal
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.process_table import command_of
-from actors.runtime.shell import Shell
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
-from actors.storage.store import StateStore
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import PREFIX, call, in_own_thread, until_answered
 from cluster.messages import Died, Loads, Peer, SpawnFailed
+
+if TYPE_CHECKING:
+    from actors.runtime.shell import Shell
+    from actors.storage.store import StateStore
 
 STOP_S = 20.0
 """How long a stopping process may take to close its ports and finalise its output files before it is killed."""

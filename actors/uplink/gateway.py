@@ -13,15 +13,13 @@ from typing import NamedTuple
 from actors.uplink.connection import Dialer
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError, FilterError
-from cluster.mqtt.topics import is_topic
 from cluster.uplink.destination import PublishingDestination
 from cluster.uplink.forms import Route, gateway_stamp
 from cluster.uplink.reading import NoPrivacyRules, PrivacyRules, Reading
-from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
+from cluster.uplink.settings import INBOX_FILE, OUTBOX_FILE, BrokerSettings, DownSettings, OutboxSettings, topic_prefix
 from cluster.uplink.source import SubscribingSource
 from cluster.users.names import prefix_of
 
-OUTBOX_FILE, INBOX_FILE = "outbox.db", "inbox.db"
 HOME_IDS = ("uplink", "downlink")
 """The client ids at the gateway's own broker."""
 INBOX = OutboxSettings(bytes="64MB", send="all", compress=False)
@@ -35,14 +33,6 @@ class Gateway(NamedTuple):
 def upstream_id(name: str, upstream: BrokerSettings) -> str:
     """Return a gateway's client id upstream: its name, under that of its user unless the two are equal."""
     return name if upstream.user in (None, name) else f"{prefix_of(upstream.user or '')}/{name}"
-
-
-def topic_prefix(given: str) -> str:
-    """Return the setting `prefix` with a final slash, unless it is empty. Raises ConfigError."""
-    prefix = given and given.removesuffix("/") + "/"
-    if prefix and (not is_topic(prefix) or prefix.startswith("$")):
-        raise ConfigError(f"prefix: {prefix!r} cannot begin a topic; it must have no wildcard, and no leading $")
-    return prefix
 
 
 @contextlib.asynccontextmanager

@@ -12,7 +12,10 @@ from msgspec import Meta
 
 from cluster.config.base import Settings
 from cluster.duration import seconds_of
+from cluster.errors import ConfigError
+from cluster.mqtt.topics import is_topic
 
+OUTBOX_FILE, INBOX_FILE = "outbox.db", "inbox.db"
 OUTBOX_BYTES_MIN = 1000
 GRACE_S_MAX = 86_400
 _SIZE = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(?:([kKMGT])(i?))?B?\s*")
@@ -113,3 +116,11 @@ class DownSettings(Settings, frozen=True):
     @property
     def expires_s(self) -> float:
         return seconds_of(self.expires, "expires")
+
+
+def topic_prefix(given: str) -> str:
+    """Return the setting `prefix` with a final slash, unless it is empty. Raises ConfigError."""
+    prefix = given and given.removesuffix("/") + "/"
+    if prefix and (not is_topic(prefix) or prefix.startswith("$")):
+        raise ConfigError(f"prefix: {prefix!r} cannot begin a topic; it must have no wildcard, and no leading $")
+    return prefix

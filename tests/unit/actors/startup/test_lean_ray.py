@@ -31,6 +31,12 @@ def test_a_slice_starts_without_unused_modules_and_can_still_load_them():
     assert output.stdout == "[]\nTrue\n"
 
 
+def test_the_launcher_loads_neither_the_data_path_nor_the_uplink():
+    modules = "actors.commands.broker, actors.launch, actors.edge.site, actors.reloading, actors.web.child"
+    program = f"import sys, {modules}; print({{'numpy', 'actors.uplink.gateway'}} & sys.modules.keys())"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "set()\n"
+
+
 @pytest.mark.parametrize("script", ["/lib/default_worker.py", '"/my lib/default_worker.py"'])
 def test_workers_start_through_the_own_entry_point(script):
     before = '--python_worker_command=python "/my lib/setup_worker.py" -s'
