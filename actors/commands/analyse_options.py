@@ -10,7 +10,7 @@ import click
 
 from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
-from actors.commands.operations import changes
+from actors.commands.operations import change_of
 from actors.commands.options import cluster_option
 
 if TYPE_CHECKING:
@@ -210,9 +210,7 @@ def operations_in(file: IO[bytes]) -> tuple[tuple[str, tuple[int, ...]], ...]:
 
 def named_operations(operations: list[dict[str, Any]]) -> tuple[tuple[str, tuple[int, ...]], ...]:
     """Return each scaling operation's name, and the cluster membership versions (epochs) that it created."""
-    return tuple(
-        (changes(each["former"], each["wanted"]), tuple(step["epoch"] for step in each["steps"])) for each in operations
-    )
+    return tuple((change_of(each), tuple(step["epoch"] for step in each["steps"])) for each in operations)
 
 
 def _document(file: IO[bytes], option: str) -> Any:

@@ -22,6 +22,30 @@ def changes(former: dict[str, list[int]], wanted: dict[str, list[int]]) -> str:
     return ", ".join(parts) or "no change"
 
 
+def change_of(operation: Document) -> str:
+    """Describe what an operation changes: `split`, `merge`, or the slices that it adds and removes."""
+    return operation.get("placement") or changes(operation["former"], operation["wanted"])
+
+
+def reason_of(operation: Document) -> str:
+    """Return why an operation has ended early, or else why the coordinator has started it, or ""."""
+    return operation["reason"] or operation.get("cause") or ""
+
+
+def shared_processes(status: Document) -> list[list[Document]]:
+    """Return the rows of the slices in each process that has several."""
+    rows: dict[str, list[Document]] = {}
+    for member in status.get("members", []):
+        if name := member.get("shared_process"):
+            rows.setdefault(name, []).append(member)
+    return list(rows.values())
+
+
+def use_of(slices: list[Document]) -> float:
+    """Return the utilisation of a shared process, whose slices take turns on one thread."""
+    return min(sum(one.get("measures", {}).get("useful_share") or 0.0 for one in slices), 1.0)
+
+
 def grid_words(grid: Document) -> str:
     """Format the layout of the matchers, for example `2 partitions x 3 copies`."""
     copies = "1 copy" if grid["copies"] == 1 else f"{grid['copies']} copies"
@@ -54,13 +78,13 @@ def phases(operation: Document) -> dict[str, int]:
 
 def describe_operation(operation: Document) -> str:
     parts = [
-        f"operation {operation['number']} ({changes(operation['former'], operation['wanted'])}): {operation['state']}",
+        f"operation {operation['number']} ({change_of(operation)}): {operation['state']}",
         f"{operation['groups_moved']} of at least {operation['groups_minimum']} key groups moved",
         f"{plural(operation['entries'], 'subscription')} ({size_text(operation['bytes'])}) copied",
         plural(len(operation["steps"]), "view change"),
         duration_text(operation["duration_ms"] / 1000),
     ]
-    return ", ".join(parts) + (f"; {operation['reason']}" if operation["reason"] else "")
+    return ", ".join(parts) + (f"; {reason}" if (reason := reason_of(operation)) else "")
 
 
 def table(rows: list[tuple[str, ...]]) -> str:
@@ -81,7 +105,7 @@ def describe_history(operations: list[Document]) -> str:
         rows.append(
             (
                 str(operation["number"]),
-                changes(operation["former"], operation["wanted"]),
+                change_of(operation),
                 operation["state"],
                 f"{operation['groups_moved']}/{operation['groups_minimum']}",
                 f"{operation['entries']:,}",
@@ -89,7 +113,7 @@ def describe_history(operations: list[Document]) -> str:
                 duration_text(operation["duration_ms"] / 1000),
                 str(len(operation["steps"])),
                 " ".join(f"{phase}={spent}" for phase, spent in phases(operation).items()) or "-",
-                operation["reason"] or "",
+                reason_of(operation),
             )
         )
     return table(rows) if operations else "the view has not changed yet"

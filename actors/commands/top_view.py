@@ -11,7 +11,15 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from actors.commands.operations import changes, grid_change, grid_words, has_copies
+from actors.commands.operations import (
+    change_of,
+    grid_change,
+    grid_words,
+    has_copies,
+    reason_of,
+    shared_processes,
+    use_of,
+)
 from actors.commands.options import plural
 from cluster.messages import CONNECTION_POINT, MATCHER
 from cluster.quantities import duration_text, size_text
@@ -126,6 +134,7 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         lines.append([(GAP.join(parts), "")])
     if has_copies(status):
         lines.append([(f"matchers: {grid_words(status['matcher_grid'])}", "")])
+    lines += [[_shared_process(slices, len(status["members"]))] for slices in shared_processes(status)]
     if view.trouble:
         lines.append([(view.trouble, "red")])
     recovery = status.get("recovery")
@@ -137,10 +146,16 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         lines += [[(f"  {name}: {why}", "red")] for name, why in recovery["troubles"].items()]
     operation = status.get("operation")
     if operation is not None and operation["state"] == "running":
-        what = changes(operation["former"], operation["wanted"])
+        what = change_of(operation)
         moved = f"{operation['groups_moved']} of {operation['groups_minimum']} key groups moved"
         lines.append([(f"operation {operation['number']}: {what}, {moved}", "yellow")])
     return lines
+
+
+def _shared_process(slices: list[Document], total: int) -> Segment:
+    names = [f"{one['layer'].replace('_', ' ')} {one['slot']}" for one in slices]
+    who, use = f"all {total} slices" if len(names) == total else ", ".join(names), use_of(slices)
+    return f"one process, {use:.0%} in use: {who}", _use_style(use)
 
 
 def _of_layer(measures: Document, layer: str, name: str) -> float | None:
@@ -251,10 +266,10 @@ def _bar(share: float | None, width: int = 10) -> str:
     return "█" * filled + "░" * (width - filled)
 
 
-def _use_style(row: _Row) -> Style:
-    if row.use > OVERLOADED:
+def _use_style(use: float) -> Style:
+    if use > OVERLOADED:
         return "red"
-    return "yellow" if row.use > BUSY else ""
+    return "yellow" if use > BUSY else ""
 
 
 def _state(row: _Row) -> Segment:
@@ -263,7 +278,7 @@ def _state(row: _Row) -> Segment:
 
 def _share(row: _Row) -> Segment:
     share = row.of.get("useful_share")
-    return "-" if share is None else f"{share:.0%}", _use_style(row)
+    return "-" if share is None else f"{share:.0%}", _use_style(row.use)
 
 
 def _counted(name: str) -> Callable[[_Row], Segment]:
@@ -283,7 +298,7 @@ COLUMNS = (
     _Column("SLICE", 9, lambda row: (row.who if row.is_layer else f" {row.who}", "bold" if row.is_layer else ""), True),
     _Column("STATE", 6, _state, True),
     _Column("IN USE", 8, _share),
-    _Column("", 3, lambda row: (_bar(row.of.get("useful_share")), _use_style(row)), True),
+    _Column("", 3, lambda row: (_bar(row.of.get("useful_share")), _use_style(row.use)), True),
     _Column("PUBL/S", 7, _counted("publications_per_s")),
     _Column("NOTIF/S", 4, _counted("notifications_per_s")),
     _Column("BACKLOG", 6, _counted("backlog_messages")),
@@ -351,9 +366,9 @@ def _decision(entry: Document) -> Segment:
 
 def _operation(operation: Document) -> Segment:
     state = operation["state"]
-    text = f" {operation['number']} {changes(operation['former'], operation['wanted'])}: {state}"
+    text = f" {operation['number']} {change_of(operation)}: {state}"
     text += f" in {duration_text(operation['duration_ms'] / 1000)}" if state != "running" else ""
-    return text + (f"; {operation['reason']}" if operation["reason"] else ""), "red" if state == "aborted" else ""
+    return text + (f"; {reason}" if (reason := reason_of(operation)) else ""), "red" if state == "aborted" else ""
 
 
 # Terminal output ---------------------------------------------------------------------------------------------------

@@ -26,9 +26,21 @@ LOAD = Row(
         Panel(
             "CPU",
             "CPU use of the slice's process. A value well above utilisation indicates garbage collection, Ray or "
-            "kernel work. A value well below it means that the machine is short of cores.",
+            "kernel work. A value well below it means that the machine is short of cores. "
+            "Slices that share a process all show its value.",
             (Query(rate("cpu_seconds_total", by="layer, slot", of=CHOSEN), SLICE),),
             unit="percentunit",
+        ),
+        Panel(
+            "Processes",
+            "The processes that host slices, and each layer's slices that share their process. A split raises the "
+            "number of processes, and a merge lowers it.",
+            (
+                Query(greatest("slice_processes"), "processes"),
+                Query(greatest("slices_shared", by="layer", of=CHOSEN), "shared: {{layer}}"),
+            ),
+            unit="none",
+            decimals=0,
         ),
         Panel(
             "Backlog of messages",
@@ -45,7 +57,8 @@ LOAD = Row(
         ),
         Panel(
             "Memory",
-            "Resident memory of each slice's process. About 150 MB is Ray and Python.",
+            "Resident memory of each slice's process. About 150 MB is Ray and Python. Slices that share a process "
+            "all show its value.",
             (Query(total("resident_bytes", by="layer, slot", of=CHOSEN), SLICE),),
             unit="bytes",
         ),

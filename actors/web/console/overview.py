@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from actors.commands.operations import changes, grid_change, grid_words, phases
+from actors.commands.operations import change_of, grid_change, grid_words, phases, reason_of, shared_processes, use_of
 from actors.commands.options import plural
 from actors.commands.top_view import OVERLOADED
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
@@ -159,6 +159,9 @@ def _slice_findings(status: Document) -> Iterator[Document]:
         use = status["measures"]["layers"][layer]["useful_share_max"] or 0
         if use > OVERLOADED:
             yield {"level": "warn", "text": f"The busiest {words} works {use:.0%} of the time.", "see": "size"}
+    for use in map(use_of, shared_processes(status)):
+        if use > OVERLOADED:
+            yield {"level": "warn", "text": f"The shared process works {use:.0%} of the time.", "see": "size"}
 
 
 def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
@@ -195,6 +198,7 @@ def _layer(layer: str, status: Document, rates: Rates) -> Document:
             "slot": member["slot"],
             "state": member["state"],
             "partition": member.get("partition"),
+            "shared_process": member.get("shared_process"),
             "subscriptions": member.get("counters", {}).get("subscriptions"),
             "clients": member.get("counters", {}).get("sessions"),
             **member.get("measures", {}),
@@ -226,9 +230,10 @@ def _operation(operation: Document) -> Document:
         for layer in former
         if len(former[layer]) != len(wanted[layer]) or grids.get(layer)
     ]
-    kept = ("number", "state", "reason", "groups_moved", "groups_minimum", "entries", "duration_ms")
+    kept = ("number", "state", "groups_moved", "groups_minimum", "entries", "duration_ms")
     return {
-        "what": (", ".join(resized) or changes(former, wanted)).capitalize(),
+        "what": (", ".join(resized) or change_of(operation)).capitalize(),
+        "reason": reason_of(operation) or None,
         "phases_ms": list(phases(operation).items()),
         **{name: operation[name] for name in kept},
     }

@@ -53,6 +53,16 @@ def test_every_json_line_is_an_object(capsys):
     assert failed["exception"] == "ValueError: two\nlines"
 
 
+def test_a_shared_process_attributes_an_entry_to_the_slice_that_it_names(capsys):
+    logs.start_logging(LogSettings(format="json"), "shared-1", is_shared=True)
+    try:
+        report("matcher 0 has failed")
+        report("the disk is full")
+    finally:
+        logs.stop_logging()
+    assert [json.loads(line)["process"] for line in capsys.readouterr().err.splitlines()] == ["matcher 0", "shared-1"]
+
+
 def test_summaries_account_for_every_omitted_line(capsys):
     with logging_to_stderr(LogSettings(format="json")):
         for number in range(235):

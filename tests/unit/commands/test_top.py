@@ -415,3 +415,15 @@ async def test_a_signal_gives_the_terminal_back() -> None:
             await running
         await terminal.until(lambda seen: seen.endswith(GIVE_SCREEN))
         assert terminal.settings() == before
+
+
+def test_a_shared_process_and_its_split_are_named() -> None:
+    split = OPERATION | {"placement": "split", "cause": "it was busy"}
+    shown = view(dict.fromkeys(LAYERS, 1), operations=[split])
+    for member in shown.status["members"]:
+        member["shared_process"] = "shared-1"
+    lines = screen(shown, 120, 40)
+    assert "one process, 85% in use: all 4 slices" in lines
+    assert re.search(r" split: done in .*; it was busy$", lines[-1])
+    shown.status["members"][1]["shared_process"] = None
+    assert "one process, 60% in use: connection point 0, matcher 0, exit point 0" in screen(shown, 120, 40)

@@ -88,7 +88,8 @@ function laneView(backlog) {
 }
 
 /** @param {string} layer @param {any} slice */
-function sliceView(layer, { slot, state, partition, useful_share: use, publications_per_s, subscriptions, clients, resident_bytes }) {
+function sliceView(layer, slice) {
+  const { slot, state, partition, useful_share: use, publications_per_s, subscriptions, clients, resident_bytes } = slice;
   const level = state === "lost" || use > OVERLOADED ? "bad" : state !== "serving" || use > BUSY ? "warn" : "";
   const facts = [
     partition != null && `partition ${partition}`,
@@ -96,6 +97,7 @@ function sliceView(layer, { slot, state, partition, useful_share: use, publicati
     layer === "matcher" && subscriptions != null && plural(subscriptions, "filter"),
     layer === "connection_point" && clients != null && plural(clients, "client"),
     resident_bytes && `${count(resident_bytes / 1e6)} MB`,
+    slice.shared_process && "in the shared process",
   ];
   return html`<li class="slice ${level}">
     <p><b>Slot ${slot}</b> <span>${state === "serving" && use != null ? `${percent(use)} in use` : state}</span></p>
