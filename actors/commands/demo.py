@@ -54,8 +54,9 @@ def demo(
     """Run a self-checking demo on this machine.
 
     Starts a cluster, subscribes six clients with typical filters, publishes readings at full speed, and compares each
-    client's notifications with a direct evaluation of its filter. It then replays the city on a live map in the
-    browser, one hour per second, while the cluster adds a matcher.
+    client's notifications with a direct evaluation of its filter. Without --config, the slices start in one process,
+    and the cluster splits and adds a matcher under this load. The demo then replays the city on a live map in the
+    browser, one hour per second.
 
     Exit code 0 if every client received exactly the expected readings, once and in order; otherwise 1.
 

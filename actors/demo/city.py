@@ -1,6 +1,6 @@
 """The second part of the demo: keeps publishing a city's sensor readings, so that the web map has live data.
 
-It plays one hour of readings per second, and adds a matcher meanwhile.
+It plays one hour of readings per second, and adds a matcher if the first part has not left one more.
 """
 
 from __future__ import annotations
@@ -75,18 +75,26 @@ def city_year(data: str | None) -> Readings:
 
 
 async def go_on(
-    config: Config, broker: Broker, page: WebChild, readings: Readings, skip: int, show: Callable[[str], None]
+    config: Config,
+    broker: Broker,
+    page: WebChild,
+    readings: Readings,
+    skip: int,
+    show: Callable[[str], None],
+    *,
+    grows: bool,
 ) -> None:
-    """Replay the city, skipping the first `skip` readings, and add a matcher meanwhile. Runs until cancelled."""
+    """Replay the city after its first `skip` readings until cancelled. With `grows`, add a matcher meanwhile."""
     from actors.web.console.key import new_key
 
     show(f"\nthe replay continues, one hour per second: {page.url}{FIRST_VIEW}")
     show(f"the cluster behind it: {page.url}cluster#{new_key(config)}\nCtrl-C ends it")
-    growing = asyncio.create_task(_grow(broker.admin, config.layers.matchers + 1, page, show))
+    growing = asyncio.create_task(_grow(broker.admin, config.layers.matchers + 1, page, show)) if grows else None
     try:
         await replay_for_ever(lambda: connect(broker.endpoints[0], client_id="demo-city"), readings, skip)
     finally:
-        growing.cancel()
+        if growing is not None:
+            growing.cancel()
 
 
 async def replay_for_ever(

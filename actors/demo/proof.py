@@ -1,14 +1,15 @@
 """Runs the demo: a local cluster with six subscribers, and a check that each receives exactly its matches.
 
 1. The oracle processes start evaluating the filters on the same readings.
-2. The cluster starts, six clients subscribe, and one client publishes all readings at full speed.
+2. The cluster starts, six clients subscribe, and one client publishes all readings at full speed. Meanwhile the
+   cluster splits and grows (`growth.py`). The publisher slows down if the readings would run out before that.
 3. The demo waits for the oracle, for outstanding deliveries, and then for a short quiet period.
 4. It compares the deliveries publication by publication (`tally.py`), including duplicates, order and a sample of the
    contents. The result determines the exit code.
 5. With --stay, the replay continues for the web page (`city.py`).
 
 With --report, the cluster also writes its matched output, a seventh client subscribes to everything so that the output
-is complete, and a matcher joins and leaves during the run.
+is complete, and the added matcher leaves again during the run.
 """
 
 from __future__ import annotations
@@ -28,27 +29,33 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from actors.commands.options import plural
-from actors.commands.publishing import publish_all
+from actors.commands.publishing import Refused, publish_all
 from actors.commands.status import lost_members
 from actors.commands.troubles import describe_report
 from actors.demo import city as demo_city
+from actors.demo.growth import EAGER, Growth
 from actors.demo.oracle import Oracle, Source
 from actors.demo.tally import DeliveryComparison, DeliveryTally, verify
+from actors.runtime.node import available_cores
 from actors.startup.run_files import running_at
-from cluster.config import ClientPort, Config, load_config
+from cluster.config import ClientPort, Config, Timing, load_config
+from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.readings import Readings, ReadingsReport
 
 if TYPE_CHECKING:
     from actors.commands.running import SignalHandlers
-    from cluster.admin import Admin
     from cluster.readings.source import Publication
 
 PUBLISHER = "demo-publisher"
 OUTPUT = "output"
 """The folder for the log of matched publications, inside the demo report's folder."""
-JOINS, LEAVES = 0.3, 0.65
-"""The demo adds a matcher after publishing 30 % of the readings, and removes it after 65 %."""
+SLOWS_AFTER = 0.8
+"""The share of the readings after which the publisher slows down, for as long as the cluster is changing."""
+SLOW_BATCH, SLOW_S = 100, 0.1
+"""A slow publisher sends this many readings at this interval."""
+PATIENT = Timing(role_lost_ms=10_000)
+"""The demo's clients can starve a process on a small machine. A crash is still detected at once."""
 READINGS = 100_000
 TERMINAL_S, LOG_S = 0.25, 5.0  # interval between progress updates
 
@@ -117,7 +124,7 @@ async def demo(
     """Run the whole demo.
 
     Args:
-        config: None runs one process per layer, on free ports.
+        config: None runs the demo's own cluster on free ports, which starts as one process and splits early.
         data: A folder of Madrid's air-quality files, or None for generated readings.
         report: The folder in which to write the matched output, replacing that of an earlier demo.
         stay: After a correct result, keep replaying until a signal arrives.
@@ -130,6 +137,7 @@ async def demo(
     source = Source(data, READINGS, limit)
     readings = source.open()  # fail on a wrong path before anything starts
     interests: tuple[DemoSubscriber, ...] = CITY if data is None else MADRID
+    is_own = config is None
     if config is None:
         config = demo_city.with_page(demo_config(), data)
         config = demo_city.with_history(config) if stay else config
@@ -162,10 +170,14 @@ async def demo(
             async def lost() -> list[str]:
                 return lost_members(await broker.status())
 
-            async def resize() -> None:
-                if report is not None:
-                    await scale_meanwhile(broker.admin, config.layers.matchers, lambda: _share(readings, limit), show)
+            def show_between(line: str) -> None:
+                live("")
+                show(line)
 
+            live = _live_line if sys.stderr.isatty() else _live_log
+            growth = Growth(broker.admin, config.layers.matchers, lambda: _share(readings, limit), show_between)
+            splits = is_own and available_cores() > 1  # with one core, a cluster does not split
+            shrinks = report is not None
             right = await play(
                 broker.endpoints,
                 readings,
@@ -175,17 +187,18 @@ async def demo(
                 expected=lambda: asyncio.to_thread(oracle.result),
                 lost=lost,
                 show=show,
-                live=_live_line if sys.stderr.isatty() else _live_log,
+                live=live,
                 pace=Pace(TERMINAL_S if sys.stderr.isatty() else LOG_S),
-                meanwhile=resize,
+                meanwhile=lambda: growth.run(splits=splits, grows=splits or shrinks, shrinks=shrinks),
             )
             outcome = DemoOutcome(right, [] if report is None else await broker.admin.transitions())
             if stay and right and page is not None:
                 published = readings.report.published if limit is None else min(limit, readings.report.published)
-                page.announce(delivered=published)
+                page.announce(delivered=published, matchers=growth.matchers)
                 skip = 0 if data is not None and limit is None else published
                 with suppress(asyncio.CancelledError):  # Ctrl-C is the normal way to end this part
-                    await demo_city.go_on(config, broker, page, demo_city.city_year(data), skip, show)
+                    grows = growth.matchers == config.layers.matchers
+                    await demo_city.go_on(config, broker, page, demo_city.city_year(data), skip, show, grows=grows)
     return outcome
 
 
@@ -224,21 +237,6 @@ def _share(readings: Readings, limit: int | None) -> float:
     return readings.fraction if limit is None else max(readings.fraction, readings.report.published / limit)
 
 
-async def scale_meanwhile(admin: Admin, matchers: int, share: Callable[[], float], show: Show) -> None:
-    """Add a matcher and later remove it, while the demo is publishing.
-
-    `share` returns the fraction of the readings published so far. If scaling fails, the error is only shown.
-    """
-    try:
-        for due, wanted in ((JOINS, matchers + 1), (LEAVES, matchers)):
-            while share() < due:
-                await asyncio.sleep(0.1)
-            show(f"now with {plural(wanted, 'matcher')}, while the readings come")
-            await admin.scale(matchers=wanted)
-    except KittiwakeError as error:
-        show(f"the cluster did not change its size: {error}")
-
-
 async def _nothing() -> None:
     return
 
@@ -252,7 +250,7 @@ def _layers(config: Config) -> str:
             plural(layers.matchers * layers.matcher_copies, "matcher"),
             plural(layers.exit_points, "exit point"),
         )
-    )
+    ) + (", all in one process" if config.starts_shared else "")
 
 
 def demo_config() -> Config:
@@ -262,6 +260,9 @@ def demo_config() -> Config:
         name="demo",
         data_directory=str(local.directory.with_name("demo")),
         client_port=ClientPort(host="127.0.0.1", port=0),
+        processes=EAGER,
+        timing=PATIENT,
+        log=LogSettings(level="error"),  # the demo reports the changes and any lost process itself
     )
 
 
@@ -286,7 +287,7 @@ async def play(
         expected: Returns the oracle's result.
         lost: Returns the names of the cluster's lost processes. Polled during the run.
         live: Shows a progress line. Called with "" at the end.
-        meanwhile: Runs concurrently, and is cancelled at the end.
+        meanwhile: Runs concurrently, and is cancelled at the end. The last readings are published slowly until it ends.
 
     Raises:
         KittiwakeError: The cluster lost a process.
@@ -307,12 +308,18 @@ async def play(
                 helpers = [tasks.create_task(_follow(stream, place, tally)) for place, stream in enumerate(streams)]
                 start = time.perf_counter()
                 helpers.append(tasks.create_task(_watch(lost, pace.watch_s)))
-                helpers.append(tasks.create_task(meanwhile()))
+                helpers.append(changing := tasks.create_task(meanwhile()))
                 helpers.append(tasks.create_task(_show_live(tally, readings, start, live, pace.live_s)))
-                await publish_all(publisher, _feed(readings, limit, tally), "matched", refused.append)
+                feed = _feed(readings, limit, tally)
+                await publish_all(publisher, _early(feed, lambda: _share(readings, limit)), "matched", refused.append)
+                rate = tally.published / max(time.perf_counter() - start, 1e-9)
+                slow_s = await _publish_slowly(publisher, feed, changing, refused.append)
+                await publish_all(publisher, feed, "matched", refused.append)
                 seconds = time.perf_counter() - start
                 helpers.pop().cancel()
                 live("")
+                if slow_s >= SLOW_S:
+                    show(f"the publisher slowed down for {slow_s:.1f} s, so that the readings outlasted the changes")
                 _show_report(readings.report, show)
                 bits = await expected()
                 await _settle(tally, bits, pace)
@@ -321,7 +328,26 @@ async def play(
         except BaseExceptionGroup as group:
             raise _first(group) from group
         refusals = publisher.rejected + sum(error.sequence is None for error in refused)
-    return _show_result(interests, tally, bits, refusals, seconds, show)
+    return _show_result(interests, tally, bits, refusals, summary(tally, bits, seconds, rate), show)
+
+
+def _early(feed: Iterator[Publication], share: Callable[[], float]) -> Iterator[Publication]:
+    """Yield the readings up to the share SLOWS_AFTER."""
+    for count, publication in enumerate(feed, 1):
+        yield publication
+        if not count % SLOW_BATCH and share() >= SLOWS_AFTER:
+            return
+
+
+async def _publish_slowly(
+    client: Any, feed: Iterator[Publication], until: asyncio.Task[None], refused: Refused
+) -> float:
+    """Publish small batches until the task or the readings end, and return the seconds that this has taken."""
+    began_s = time.perf_counter()
+    while not until.done() and (first := next(feed, None)) is not None:
+        await publish_all(client, itertools.chain([first], itertools.islice(feed, SLOW_BATCH - 1)), "matched", refused)
+        await asyncio.wait([until], timeout=SLOW_S)
+    return time.perf_counter() - began_s
 
 
 def _show_report(report: ReadingsReport, show: Show) -> None:
@@ -334,7 +360,12 @@ def _show_report(report: ReadingsReport, show: Show) -> None:
 
 
 def _show_result(
-    interests: tuple[DemoSubscriber, ...], tally: DeliveryTally, bits: bytes, refusals: int, seconds: float, show: Show
+    interests: tuple[DemoSubscriber, ...],
+    tally: DeliveryTally,
+    bits: bytes,
+    refusals: int,
+    speed: list[str],
+    show: Show,
 ) -> bool:
     """Compare the actual deliveries with the expected ones, show the comparison, and return whether they agree."""
     comparisons, verdict = verify(tally, bits, [interest.name for interest in interests], refusals)
@@ -342,7 +373,7 @@ def _show_result(
     for line in table(interests, tally, comparisons):
         show(line)
     show("")
-    for line in summary(tally, bits, seconds):
+    for line in speed:
         show(line)
     for fault in verdict.faults:
         show(f"WRONG: {fault}")
@@ -433,17 +464,16 @@ def table(
     ]
 
 
-def summary(tally: DeliveryTally, bits: bytes, seconds: float) -> list[str]:
+def summary(tally: DeliveryTally, bits: bytes, seconds: float, rate: float) -> list[str]:
     matched = len(bits) - bits.count(0)
-    rate = tally.published / max(seconds, 1e-9)
     lines = [
-        f"{tally.published:,} published in {seconds:.1f} s: {rate:,.0f} publications/s; "
+        f"{tally.published:,} published in {seconds:.1f} s: {rate:,.0f} publications/s at full speed; "
         f"{matched:,} of them matched, {tally.delivered:,} notifications delivered"
     ]
     p50, p99 = tally.delay_s(0.5), tally.delay_s(0.99)
     if p50 is not None and p99 is not None:
         lines.append(
-            f"latency from publish to receipt, at full speed and so including the publisher's queue: "
+            f"latency from publish to receipt, including the publisher's queue: "
             f"p50 {1000 * p50:,.1f} ms, p99 {1000 * p99:,.1f} ms"
         )
     return lines
