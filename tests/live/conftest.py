@@ -56,7 +56,7 @@ def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
 
 @pytest.fixture(scope="session")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
-    """A cluster on fixed ports with one slice per layer, a standby coordinator and a one-second client heartbeat."""
+    """A shared process on fixed ports, with a standby coordinator and a one-second client heartbeat."""
     up = Up(
         tmp_path_factory.mktemp("small"),
         name="small",

@@ -16,7 +16,7 @@ from actors.launch import Broker, launch
 from actors.storage.session_store import sessions_path
 from bench.common.process import free_ports
 from cluster import Client, Notification, Subscription, connect, parse
-from cluster.config import ClientPort, Config
+from cluster.config import ClientPort, Config, ProcessSettings
 from tests.live.processes import PATIENCE_S, PATIENT, eventually
 from tests.live.test_recovery import back, member
 
@@ -139,6 +139,7 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
         name="durable",
         data_directory=str(tmp_path),
         client_port=ClientPort(port=port),
+        processes=ProcessSettings(placement="separate"),
         timing=PATIENT,
     )
     first, second = f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"

@@ -102,7 +102,8 @@ def test_what_is_killed_leaves_nothing_unread_and_goes_on(tmp_path: Path) -> Non
     `up` also resumes after everything, including Ray, was killed.
     """
     output = {"path": str(tmp_path / "output"), "segment_age_s": 3600}
-    up = Up(tmp_path, name="power", client_port={"port": free_ports(1)}, output=output)
+    separate = {"placement": "separate"}
+    up = Up(tmp_path, name="power", client_port={"port": free_ports(1)}, output=output, processes=separate)
     place = tmp_path / "output"
 
     async def publish(first: int) -> None:

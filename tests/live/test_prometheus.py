@@ -23,7 +23,7 @@ from actors.monitoring.discovery import FILE_NAME
 from actors.monitoring.rendering import render
 from actors.monitoring.rendering.prometheus import Prometheus, Series
 from bench.common.process import free_ports
-from cluster.config import ClientPort, Config, Metrics, OutputSettings, Transitions
+from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings, Transitions
 from cluster.metrics import OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.processes import PATIENCE_S, PATIENT
@@ -152,6 +152,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Promethe
         client_port=ClientPort(port=0),
         metrics=Metrics(port=port),
         transitions=Transitions(wave_groups=256),
+        processes=ProcessSettings(placement="separate"),
         timing=PATIENT,
         autoscaler=policy(directory),
         output=OutputSettings(path="output", segment_age_s=0.5),

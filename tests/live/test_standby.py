@@ -14,7 +14,7 @@ import pytest
 from actors.commands.admin_client import read_run_file
 from actors.launch import Broker, launch
 from bench.common.process import is_actor, started_at
-from cluster.config import ClientPort, Config, RaySettings
+from cluster.config import ClientPort, Config, ProcessSettings, RaySettings
 from cluster.errors import KittiwakeError
 from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.traffic import traffic
@@ -62,6 +62,7 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
         data_directory=str(tmp_path),
         client_port=ClientPort(port=0),
         ray=RaySettings(spares=1),
+        processes=ProcessSettings(placement="separate"),
         timing=PATIENT,
     )
 

@@ -24,6 +24,7 @@ from bench.common.process import is_actor, started_at
 from cluster import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, KittiwakeError
+from cluster.messages import DATA_LAYERS
 from tests.live.processes import COMMAND, PATIENCE_S, Up, end, listens_at, tree, wait_for
 from tests.live.traffic import traffic
 from tests.selection import slow
@@ -184,26 +185,28 @@ def test_a_client_that_stands_still_is_dropped_and_comes_back(small: Up, tmp_pat
 # Ends ----------------------------------------------------------------------------------------------------------------
 
 
-def test_a_role_that_is_killed_is_brought_back_and_told_of(small: Up) -> None:
+def test_a_shared_process_that_is_killed_is_brought_back_and_reported(small: Up) -> None:
     _, before = small.status()
-    (victim,) = (row["pid"] for row in before["members"] if row["layer"] == "matcher")
+    (victim,) = {row["pid"] for row in before["members"]}
     assert victim in small.family
     assert started_at(victim) == small.family[victim], "it is our own process"
     os.kill(victim, signal.SIGKILL)
     wait_for(lambda: asked(small).get("recovered", 0) > before["recovered"], "it is not brought back")
     code, document = small.status()
     assert code == 0
-    assert document["recoveries"][-1]["replaced"] == ["matcher 0"]
+    names = sorted(f"{layer} 0" for layer in DATA_LAYERS)
+    assert sorted(document["recoveries"][-1]["replaced"]) == names
     assert [row["state"] for row in document["members"]] == ["serving"] * 4
-    assert victim not in [row["pid"] for row in document["members"]]
-    wait_for(lambda: "kittiwake: recovered matcher 0 in" in small.stderr, "`up` says nothing of it")
+    ((pid, process),) = {(row["pid"], row["shared_process"]) for row in document["members"]}
+    assert pid != victim
+    assert process is not None
+    wait_for(lambda: "kittiwake: recovered " in small.stderr, "`up` says nothing of it")
     assert small.stdout.splitlines() == small.endpoints
     said = small.stderr.partition("\noutput:\n  path: output\n")[2].splitlines()  # the lines after startup
     said = [line for line in said if ": client '" not in line]  # an earlier test's client was disconnected
-    assert [line.partition("Z ")[2].partition(" 0")[0] for line in said] == [
-        "WARNING kittiwake: lost matcher",
-        "INFO kittiwake: recovered matcher",
-    ]
+    *lost, recovered = (line.partition("Z ")[2] for line in said)
+    assert sorted(lost) == [f"WARNING kittiwake: lost {name}" for name in names]
+    assert recovered.startswith("INFO kittiwake: recovered ")
 
 
 def coordinator(up: Up) -> dict[str, Any]:

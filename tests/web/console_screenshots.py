@@ -77,6 +77,7 @@ async def busy_cluster(folder):
     (folder / "policy.yaml").write_text(POLICY)
     settings = {"name": "laro", "data_directory": str(folder / "data"), "autoscaler": str(folder / "policy.yaml")}
     settings |= {"client_port": {"port": 0}, "metrics": {"port": 0}, "flow": {"queue_messages": 500}}
+    settings |= {"processes": {"placement": "separate"}}
     config = config_from(settings | {"output": {"path": "output", "all": True}, "timing": {"role_lost_ms": 30_000}})
     async with launch(config) as broker, served(Site(config, partial(connect, broker.endpoints[0]))) as site:
         url = broker.endpoints[0]
