@@ -225,7 +225,10 @@ def usage(pid: int | None) -> tuple[float, float]:
 
 async def _wait_for_split(broker: Broker) -> None:
     deadline = time.monotonic() + SPLIT_S
-    while time.monotonic() < deadline and not await _has_split(broker):
+    while not await _has_split(broker):
+        if time.monotonic() > deadline:
+            print(f"bench.pipeline: no split within {SPLIT_S:g} s, so one process is measured", file=sys.stderr)
+            return
         await asyncio.sleep(0.25)
 
 
@@ -235,7 +238,8 @@ async def _has_split(broker: Broker) -> bool:
 
 def measure_baseline(options: argparse.Namespace) -> dict[str, Any]:
     """Run the baseline checkout's own benchmark with the same options, and return its results."""
-    given = {key: value for key, value in vars(options).items() if key not in ("baseline", "placement", "json", "tls")}
+    left_out = "baseline", "placement", "busy_cores", "json", "tls"
+    given = {key: value for key, value in vars(options).items() if key not in left_out}
     words = [f"--{key.replace('_', '-')}={value}" for key, value in given.items()] + ["--tls"] * options.tls
     command = [sys.executable, "-m", "bench.pipeline", "--json", *words]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, **inside(options.baseline))
@@ -264,7 +268,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             matcher_copies=options.matcher_copies,
             exit_points=options.exit_points,
         ),
-        processes=ProcessSettings(placement=options.placement),
+        processes=ProcessSettings(placement=options.placement, busy_cores=options.busy_cores),
     )
     context = mp.get_context("spawn")
     loop = asyncio.get_running_loop()
@@ -349,6 +353,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--matcher-copies", type=int, default=1)
     parser.add_argument("--exit-points", type=int, default=1)
     parser.add_argument("--placement", choices=("auto", "shared", "separate"), default="auto")
+    parser.add_argument(
+        "--busy-cores", type=float, default=ProcessSettings().busy_cores, help="lower it on a busy machine"
+    )
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout")
     parser.add_argument("--rate", default="max", help="publications per second, open loop; or max")
     parser.add_argument("--seconds", type=float, default=10.0)

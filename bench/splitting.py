@@ -28,7 +28,7 @@ import numpy as np
 
 from bench.common import load
 from bench.common.environment import environment
-from bench.common.measurements import Window, longest_gap_ms
+from bench.common.measurements import Window, longest_gap_ms, within
 from bench.common.oracle import arrived, notifications_due
 from bench.common.printing import show
 from bench.common.process import slice_pids
@@ -46,8 +46,6 @@ if TYPE_CHECKING:
 RATES = (100, 1000, 10_000)
 """The steps below saturation, in publications per second."""
 POLL_S = 0.5
-PATIENCE_S = 60.0
-"""How long to wait for a split or merge after it is due."""
 
 
 class Ramp:
@@ -60,10 +58,13 @@ class Ramp:
         self.ended: dict[int, tuple[dict[str, Any], Window]] = {}
         """Each finished operation by number, with a time window that contains it."""
 
-    async def stage(self, rate: int | None, seconds: float, after: str = "", due_s: float = 0) -> None:
-        """Publish at this rate, or at full speed. With `after`, the seconds count from the end of such an operation."""
+    async def stage(self, rate: int | None, seconds: float, after: str = "", limit_s: float = 0) -> None:
+        """Publish at this rate, or at full speed.
+
+        With `after`, the seconds begin when such an operation has ended, or after `limit_s` at the latest.
+        """
         whole = Phase("saturation" if rate is None else f"{rate}/s", rate, seconds, begin=time.monotonic())
-        while after and time.monotonic() < whole.begin + due_s + PATIENCE_S:
+        while after and time.monotonic() < whole.begin + limit_s:
             if any(operation["placement"] == after for operation, _ in self.ended.values()):
                 break
             await self._publish(whole)
@@ -85,7 +86,6 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     from actors.launch import launch
 
     publications, filters, expected = material(options)
-    settings = ProcessSettings(busy_cores=options.busy_cores, merge_after_s=options.merge_after)
     config = Config(
         name="splitting",
         data_directory=directory,
@@ -93,7 +93,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         mqtt=MqttSettings(port=0),
         metrics=Metrics(port=0),
         timing=load.PATIENT,
-        processes=settings,
+        processes=ProcessSettings(busy_cores=options.busy_cores, merge_after_s=options.merge_after),
     )
     workers = Workers()
     async with launch(config) as broker:
@@ -106,10 +106,12 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             await workers.receive("publishers")
             for rate in RATES:
                 await ramp.stage(rate, options.step)
-            await ramp.stage(None, options.hold, "split", settings.split_after_s)
+            await ramp.stage(None, options.hold, "split", options.patience)
             for rate in RATES[:0:-1]:
                 await ramp.stage(rate, options.step)
-            await ramp.stage(RATES[0], options.hold, "merge", settings.merge_after_s)
+            await ramp.stage(
+                RATES[0], options.hold, "merge" if ramp.ended else "", options.merge_after + options.patience
+            )
             workers.send("publishers", None)
             batches, total = await workers.receive("publishers")
             trouble: list[str] = await workers.receive("publishers")
@@ -122,6 +124,9 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
             await asyncio.to_thread(workers.close)
     due, acknowledged = acknowledgements(batches, options.publishers, total)
     counts, examples = count(Seen(due, acknowledged, options.publishers, logs, expected, [], trouble))
+    for stage, _ in reversed(ramp.stages):
+        if stage.rate:  # a round is sent at the end of its interval, and that wait is no gap of the broker's
+            due[within(due, (stage.begin, stage.end))] += options.publishers / stage.rate
     rows = [arrived(log, options.publishers) for log in logs]
     numbers, arrivals = np.concatenate([one.number for one in rows]), np.concatenate([one.time for one in rows])
     # Sorting once makes each later call of `longest_gap_ms` cheap.
@@ -163,6 +168,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.splitting", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--step", type=float, default=2.0, help="seconds at each rate below saturation")
     parser.add_argument("--hold", type=float, default=6.0, help="seconds of unchanged load after a split or merge")
+    parser.add_argument("--patience", type=float, default=30.0, help="seconds to wait for a split or an overdue merge")
     parser.add_argument("--merge-after", type=float, default=5.0, help="the setting processes.merge_after_s")
     parser.add_argument(
         "--busy-cores", type=float, default=ProcessSettings().busy_cores, help="lower it on a busy machine"

@@ -50,7 +50,7 @@ def process_tree(root: int) -> list[int]:
 def slice_pids(status: Mapping[str, Any]) -> dict[str, int]:
     """Return each process of a cluster's slices once, named after its slice, or "shared" if it has several."""
     return {
-        "shared" if row["shared_process"] else f"{row['layer']} {row['slot']}": row["pid"]
+        "shared" if row.get("shared_process") else f"{row['layer']} {row['slot']}": row["pid"]
         for row in status["members"]
         if "pid" in row
     }
