@@ -10,7 +10,6 @@ import contextlib
 
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.placement import Placement
-from cluster.coordinator.records import State
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
@@ -61,8 +60,6 @@ class Balancing:
     def _is_calm(self) -> bool:
         """Return whether nothing else is changing, and no slice is on a machine that is quiet or being drained."""
         shared = self._shared
-        if shared.state is not State.SERVING or self._operations.running or shared.stored.repair is not None:
-            return False
-        if shared.transition is not None or shared.recovery is not None or shared.stored.leaving:
+        if not self._operations.is_idle:
             return False
         return all(record.node in self._usable for record in shared.records.values() if record.node)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.stored_state import Operation, Step
 from cluster.coordinator.target import Target, slots_of, target_of
@@ -35,6 +36,14 @@ class Operations:
     def running(self) -> bool:
         """Whether a scaling operation is in progress."""
         return self.present is not None and self.present.state == "running"
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the cluster serves, and has no operation, repair, recovery or leaving slice to finish."""
+        shared = self._shared
+        if shared.state is not State.SERVING or self.running or shared.stored.repair is not None:
+            return False
+        return shared.transition is None and shared.recovery is None and not shared.stored.leaving
 
     @property
     def changes_placement(self) -> bool:

@@ -14,7 +14,6 @@ from itertools import takewhile
 
 from cluster.config import Config
 from cluster.coordinator.operations import MERGE, SPLIT, Operations
-from cluster.coordinator.records import State
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import COPIES, PLURALS, TargetError, sizes_in
@@ -89,9 +88,7 @@ class Splitting:
     def _may_begin(self) -> bool:
         """Return whether nothing else is changing, and the pause after an aborted split or merge is over."""
         shared = self._shared
-        if shared.state is not State.SERVING or self._operations.running or shared.stored.repair is not None:
-            return False
-        if shared.transition is not None or shared.recovery is not None or shared.stored.leaving:
+        if not self._operations.is_idle:
             return False
         if self._operation != shared.stored.operation:
             self._operation = shared.stored.operation
