@@ -34,6 +34,7 @@ SIMULATORS = (
     Simulator("tests.autoscale", 2, 1),  # a seed runs every scenario, which takes minutes
     Simulator("tests.sim", 2000, 250),
     Simulator("tests.sim --scenario '*'", 2000, 125),
+    Simulator("tests.sim --scenario 'processes*'", 2000, 125),
     Simulator("tests.sim.combined", 2000, 500),
     Simulator("tests.sim.edge", 300, 75),
     Simulator("tests.sim.links", 300, 20),

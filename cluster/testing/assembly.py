@@ -97,11 +97,19 @@ class Assembly:
 
     Args:
         nonce: The digits of the cluster's id. Without them, the cluster has no id.
+        can_share: Passed to the coordinator. The caller must then model the processes that `Spawn` names.
     """
 
     def __init__(
-        self, config: Config, client_output: ClientOutput, wall_us: Callable[[], int] = lambda: 0, nonce: str = ""
+        self,
+        config: Config,
+        client_output: ClientOutput,
+        wall_us: Callable[[], int] = lambda: 0,
+        nonce: str = "",
+        *,
+        can_share: bool = False,
     ) -> None:
+        self._can_share = can_share
         self._config = config
         self._client_output = client_output
         self.disk = CoordinatorDisk()
@@ -109,7 +117,7 @@ class Assembly:
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
-        self.coordinator = Coordinator(config)
+        self.coordinator = Coordinator(config, can_share=can_share)
         self.roles: dict[Peer, Role] = {}
         self.incarnations: dict[Peer, int] = {}
         self.lanes: dict[tuple[Peer, Peer], deque[Message]] = {}
@@ -234,7 +242,7 @@ class Assembly:
         self._linked |= {(COORDINATOR_PEER, peer): incarnation for peer, incarnation in self.incarnations.items()}
         for peer in list(self.roles):
             self.feed(peer, LaneDown(COORDINATOR_PEER))
-        self.coordinator = Coordinator(self._config, *self.disk.read())
+        self.coordinator = Coordinator(self._config, *self.disk.read(), can_share=self._can_share)
         self._perform_all(COORDINATOR_PEER, self.coordinator.start())
         for peer in list(self.roles):
             self.feed(COORDINATOR_PEER, LaneUp(peer))

@@ -10,6 +10,7 @@ from tests.sim import (
     copy_mutants,
     fold_mutants,
     output_mutants,
+    process_mutants,
     program_mutants,
     recovery_mutants,
     replacing_mutants,
@@ -22,7 +23,7 @@ from tests.sim.run import play
 
 ENTERED = (
     *(fold_mutants, output_mutants, program_mutants, recovery_mutants, replacing_mutants, users_mutants),
-    *(valid_mutants, view_mutants, context_mutants, condition_mutants, copy_mutants),
+    *(valid_mutants, view_mutants, context_mutants, condition_mutants, copy_mutants, process_mutants),
 )
 """Modules that register their mutants on import."""
 

@@ -53,6 +53,7 @@ class Plan:
     conditions: Define conditions and subscribe to their results (`conditions.py`).
     users: Rate of changes to receive permissions; 0 runs without users.
     copies: Run up to three copies of the matchers, and scale their number too.
+    placement: The setting `processes.placement`, or "" if slices never share a process (`processes.py`).
     """
 
     config: Config
@@ -80,6 +81,7 @@ class Plan:
     homes_die: bool = False
     copies: bool = False
     victims: str = ""
+    placement: str = ""
 
 
 def draw_plan(rng: random.Random) -> Plan:
@@ -216,6 +218,23 @@ failover        matchers with copies die, and so does the coordinator; failover_
 ...+copies      any of the others, with copies of the matchers
 """
 SCENARIOS |= {f"{name}+copies": one | {"copies": True} for name, one in SCENARIOS.items() if "copies" not in one}
+
+SHARING = {"placement": "auto", "scaling": 0.1, "act_weight": 0.04, "actions": 80, "output": True, "clients": 2}
+SHARING_CRASH = SHARING | {"trouble": 0.15, "crashes": 1.0, "deaths": 1.0}
+SCENARIOS |= {
+    "processes": SHARING | {"programs": 2, "crashes": 0.0, "deaths": 0.0},
+    "processes_crash": SHARING_CRASH | {"output_all": True},
+    "processes_durable": SHARING_CRASH | {"programs": 2},
+    "processes_folds": SHARING_CRASH | FOLDS | {"validity": 0.5},
+    "processes_fixed": SHARING_CRASH | {"placement": "shared", "scaling": 1.0, "copies": True, "act_weight": 0.1},
+}
+"""The slices start in one process, which is split and merged again and again, and exit points write the output.
+
+processes       nobody dies; there are SDK programs with durable sessions
+..._crash       processes die with all their slices, and so does the coordinator
+..._durable     the same with durable sessions; ..._folds: with rules and retained publications
+..._fixed       all slices stay in one process while the layers are scaled
+"""
 
 
 def draw_attributes(rng: random.Random, number: int) -> dict[str, Any]:

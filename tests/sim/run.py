@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from tests.sim.conditions import ConditionWorld
 from tests.sim.plan import SCENARIOS
+from tests.sim.processes import ProcessWorld
 from tests.sim.world import World
 
 
@@ -25,6 +26,8 @@ class Outcome:
 
 def world_of(seed: int, scenario: str, without: frozenset[int] = frozenset()) -> World:
     """Create the `World`, or the subclass that the scenario needs."""
+    if "placement" in SCENARIOS[scenario]:
+        return ProcessWorld(seed, scenario, without)
     return (ConditionWorld if SCENARIOS[scenario].get("conditions") else World)(seed, scenario, without)
 
 

@@ -10,6 +10,7 @@ abandoned view may remain, and an undisturbed change must have moved the minimum
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -212,9 +213,12 @@ class Scaling:
         if peer in self._world.assembly.roles:
             self.deaths += 1
             self._trouble()
-            self._count(peer)
-            self._world.assembly.crash(peer, lambda count: self._rng.randint(0, count))
-            self._world.role_stopped(peer)
+            self._crash(peer, lambda count: self._rng.randint(0, count))
+
+    def _crash(self, peer: Peer, kept: Callable[[int], int]) -> None:
+        self._count(peer)
+        self._world.assembly.crash(peer, kept)
+        self._world.role_stopped(peer)
 
     def crash_newcomer(self) -> None:
         """Crash a process that has started but is not yet part of a view."""
@@ -230,9 +234,7 @@ class Scaling:
         peer = self._rng.choice(newcomers)
         self._trouble()
         self._world.note(f"{peer} dies")
-        self._count(peer)
-        assembly.crash(peer)
-        self._world.role_stopped(peer)
+        self._crash(peer, lambda count: 0)
 
     def crash_member(self, chosen: Peer | None = None) -> None:
         """Crash `chosen` or a random role in the view. The coordinator is notified or detects it by timeout."""
@@ -258,9 +260,7 @@ class Scaling:
         self._trouble()
         if self._rng.random() < 0.7:
             self.news.append((peer, assembly.incarnations[peer]))
-        self._count(peer)
-        assembly.crash(peer, lambda count: self._rng.randint(0, count))
-        self._world.role_stopped(peer)
+        self._crash(peer, lambda count: self._rng.randint(0, count))
 
     def told(self, place: int) -> None:
         """Report the pending crash at index `place` to the coordinator."""

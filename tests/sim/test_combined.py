@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.combined.mutants import MUTANTS, applied
-from tests.sim.combined.scenario import play
+from tests.sim.combined.scenario import SHARING, play
 
 KNOWN = {
     "will-reserves-credit": (1, "liveness"),
@@ -23,7 +23,7 @@ KNOWN = {
 """For each mutant, the seed that is tried first and the invariant that it breaks."""
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", [*range(60), *SHARING[:5]])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 

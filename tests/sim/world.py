@@ -7,7 +7,8 @@ own speed; lanes may be paused. Each step advances the clock slightly, and all s
 After the last action, all faults are healed: lanes resume, and clients reconnect and consume. The cluster must then
 deliver everything and become idle, and must hold no client state once the clients have left.
 
-Every message is encoded and decoded, as it would be between processes.
+Messages are encoded and decoded, as between processes. In half of the runs the slices pass them by reference instead,
+as within one process (`references.py`).
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from unittest.mock import patch
 import msgpack
 import msgspec
 
-from cluster.config import FoldingSettings, OutputSettings
+from cluster.config import Config, FoldingSettings, OutputSettings
 from cluster.connection_point.delivery.queue.outbox import REASONS
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.state.counters import DROPPED_FOR
@@ -48,7 +49,6 @@ from cluster.messages import (
     Recover,
     Tick,
 )
-from cluster.testing.assembly import Assembly
 from cluster.wire import columns
 from cluster.wire.codec import decode_message, encode_message
 from cluster.wire.frames import UNTIL_UNPUBLISHED
@@ -69,6 +69,7 @@ from tests.sim.plan import (
 )
 from tests.sim.program import Line
 from tests.sim.programs import Programs
+from tests.sim.references import CheckedAssembly
 from tests.sim.scaling import Scaling
 from tests.sim.trace import Trace
 
@@ -161,8 +162,9 @@ class World:
             grace_ms = random.Random(f"grace of {seed}").choice((100, 100, 1000, 2000))  # 100 expires during faults
             config = msgspec.structs.replace(self.plan.config, folding=FoldingSettings(grace_ms=grace_ms))
             self.plan = dataclasses.replace(self.plan, config=config)
-        self.assembly = Assembly(self.plan.config, self._client_output, lambda: 1000 * self.now_ms)
-        self.scaling = Scaling(self)
+        self.plan = dataclasses.replace(self.plan, config=self._configure(self.plan.config))
+        self._passes_references = random.Random(f"references of {seed}").random() < 0.5
+        self._assemble()
         self.permits = Permits(self) if self.plan.users else None
         layers = self.plan.config.layers
         self.note(
@@ -176,6 +178,13 @@ class World:
         if self.permits is not None:
             self.permits.tell()
         self.listeners = Listeners(self)
+
+    def _configure(self, config: Config) -> Config:
+        return config
+
+    def _assemble(self) -> None:
+        self.assembly = CheckedAssembly(self.plan.config, self._client_output, lambda: 1000 * self.now_ms)
+        self.scaling = Scaling(self)
 
     def note(self, text: str) -> int:
         """Append a line to the trace and return its stamp."""
@@ -242,6 +251,7 @@ class World:
             "the clients have left", lambda: not self.wires and not self._gauge("connection_point", "valid_questions")
         )
         self._check_empty()
+        self.assembly.check_sent()
 
     def _heal(self) -> None:
         self.note("everything is healed")
@@ -350,11 +360,15 @@ class World:
 
     # Machines and lanes ------------------------------------------------------------------------------------------
 
+    def _is_direct(self, lane: Lane) -> bool:
+        """Return whether messages on this lane are passed by reference."""
+        return self._passes_references and COORDINATOR_PEER not in lane
+
     def _deliver(self, lane: Lane) -> None:
         sender, receiver = lane
         message = self.assembly.take(sender, receiver)
         body = encode_message(message)
-        again = decode_message(body)
+        again = message if self._is_direct(lane) else decode_message(body)
         require(again == message, f"{message} changes in its encoding")
         shown = "" if isinstance(message, Heartbeat) else f" {zlib.crc32(body):08x}"
         self.note(f"{sender} -> {receiver}  {type(message).__name__}{shown}")

@@ -17,7 +17,7 @@ from cluster.messages import (
     ResumeClient,
     Tick,
 )
-from cluster.testing.assembly import Assembly
+from tests.sim.references import CheckedAssembly
 from tests.unit.users.test_tokens import NOW_S
 
 TICK_S = 0.2
@@ -137,10 +137,10 @@ class Socket(asyncio.Transport):
 class Network:
     """Delivers the messages between the state machines in a seeded order, and lets clients connect."""
 
-    def __init__(self, config, rng):
+    def __init__(self, config, rng, kind=CheckedAssembly):
         self.rng, self.loop = rng, asyncio.get_running_loop()
         self.sockets, self._count, self._is_due = {}, 0, False
-        self.assembly = Assembly(config, self._output, self.time_us)
+        self.assembly = kind(config, self._output, self.time_us)
         self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
         self._tick()
 

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from cluster.config import Config, Layers, MqttSettings
+from cluster.config import Config, Layers, MqttSettings, ProcessSettings
 from cluster.config.listeners import MqttPayload
 from cluster.config.sections import ClientLimits
 from cluster.messages import EXIT_POINT, MATCHER, OperatorRequest
@@ -26,6 +26,7 @@ from tests.sim.combined.network import Network, SimulatedLoop
 from tests.sim.combined.programs import Publisher, Reader
 from tests.sim.combined.roles import PASSWORD, PUBLISHING, RATES, RECEIVING, Edition, History, Login, Rights
 from tests.sim.combined.splitting import RULES, SplitDevice, SplitLedger, SplitSubscriber
+from tests.sim.processes import SharingAssembly
 from tests.unit.users.test_tokens import token
 
 PATIENCE_S = 90
@@ -35,6 +36,8 @@ FLOOD = 170
 BOSS = Login("boss")
 SPLITTING = range(3, 1 << 62, 4)
 """The seeds whose devices send several readings in a message."""
+SHARING = range(200, 1 << 62, 5)
+"""The seeds whose slices start in one process, which is split and merged. Lower seeds are known to catch mutants."""
 
 
 class Run:
@@ -48,7 +51,11 @@ class Run:
             mqtt=MqttSettings(payloads=[MqttPayload(f"dev/+/+/{ROOT}", ROOT), *RULES]),
             client_limits=ClientLimits(partial_frame_ms=1000),
         )
-        self.network = Network(config, rng)
+        self._shares = seed in SHARING
+        if self._shares:
+            processes = ProcessSettings(split_after_s=0.01, merge_after_s=0.01)
+            config = msgspec.structs.replace(config, layers=Layers(), processes=processes)
+        self.network = Network(config, rng, SharingAssembly) if self._shares else Network(config, rng)
         self._splits = splits = seed in SPLITTING
         device, self._subscriber = (SplitDevice, SplitSubscriber) if splits else (Device, Subscriber)
         self.ledger = (SplitLedger if splits else Ledger)(History(), self.note)
@@ -189,9 +196,21 @@ class Run:
         peer = self.rng.choice([*sorted(assembly.roles), *assembly.connection_points()])
         self.note(f"{peer} crashes")
         self.has_crashes = True
-        if peer.layer not in (MATCHER, EXIT_POINT):
+        lost = assembly.lose(peer) if self._shares else [(peer, assembly.incarnations[peer])]
+        if any(one.layer not in (MATCHER, EXIT_POINT) for one, _ in lost):
             self._upheavals.append(self.now)
-        self.network.crash(peer)
+        for one, incarnation in lost:
+            if assembly.incarnations.get(one) == incarnation:  # the coordinator may have reacted to the first
+                self.network.crash(one)
+
+    async def _split_or_merge(self):
+        assembly = self.network.assembly
+        is_busy = assembly.is_shared
+        self.note(f"the processes are {'busy' if is_busy else 'quiet'}")
+        for _ in range(4):
+            assembly.report(int(self.now * 1000), 200_000 if is_busy else 2_000)
+            self.network.wake()
+            await asyncio.sleep(0.2)
 
     async def _scale(self):
         count = self.rng.choice((1, 2, 3))
@@ -204,6 +223,8 @@ class Run:
         faults = self.rng.choices(kinds, (3, 4, 1, 3, 2, 1), k=self.rng.choice((0, 1, 2, 4)))
         if self._splits:  # these seeds are few, so each has a fault that matters to split messages
             faults.insert(0, self.rng.choice((self._change_subscriber, self._crash)))
+        if self._shares:
+            faults = [one for fault in (*faults[:2], self._cut) for one in (self._split_or_merge, fault)]
         for fault in faults:
             await asyncio.sleep(self.rng.random())
             await fault()
@@ -234,6 +255,7 @@ class Run:
             await asyncio.sleep(0.4)
             require(not missing(), "what was delivered is owed again")
             self.ledger.check_unwanted()
+            self.network.assembly.check_sent()
             for task in reading:
                 task.cancel()
 

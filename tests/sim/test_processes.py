@@ -1,0 +1,31 @@
+"""Runs a range of seeds in which the slices share a process, are split and merged, and crash (`processes.py`)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.plan import SCENARIOS
+from tests.sim.run import play, world_of
+
+NAMES = [name for name, one in SCENARIOS.items() if "placement" in one]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_no_promise_is_broken(seed):
+    outcome = play(seed, NAMES[seed % len(NAMES)])
+    assert outcome.failure is None, f"{outcome.story}\n--scenario 'processes*' --replay {seed}: {outcome.failure}"
+
+
+@pytest.mark.slow
+def test_processes_and_the_coordinator_crash_in_every_phase():
+    phases = dict.fromkeys(("split", "merge"), ("STARTING", "PREPARING", "COPYING", "SWITCHING", "RETIRING"))
+    phases["recovery"] = ("STARTING", "CONNECTING", "REBUILDING")
+    missing = {(who, kind, phase) for who in ("process", "coordinator") for kind in phases for phase in phases[kind]}
+    for seed in range(1000):
+        world = world_of(seed, "processes_crash")
+        world.run()
+        world.assembly.roles.clear()  # each matcher's index reserves much address space
+        missing -= world.scaling.crashed_at
+        if not missing:
+            break
+    assert not missing
