@@ -89,7 +89,7 @@ def config_option(command: Command) -> Command:
         "config_path",
         type=click.Path(dir_okay=False),
         metavar="FILE",
-        help="The cluster's YAML file. Default: one process per layer on this machine.",
+        help="The cluster's YAML file. Default: one slice per layer on this machine.",
     )(command)
 
 

@@ -63,6 +63,7 @@ class Inbox:
     Args:
         handle: Passes an event to the slice, with the current value of `perf_counter_ns`.
         end_turn: Tells the slice that its input has ended.
+        tick: Gives the slice the tick that its timer has missed.
         accept: Opens the slice's end of a direct link, given the caller and the two directions (outgoing first).
             Returns False if the caller has been replaced.
     """
@@ -72,12 +73,14 @@ class Inbox:
         handover: Handover,
         handle: Callable[[Event, int], None],
         end_turn: Callable[[], None],
+        tick: Callable[[], None],
         accept: Callable[[Identity, DirectLink, DirectLink], bool],
     ) -> None:
         self.due = handover.due
         self.events: deque[tuple[DirectLink, Event]] = deque()
         self.is_due = False
         self.accept = accept
+        self.tick = tick
         self._handle = handle
         self._end_turn = end_turn
 

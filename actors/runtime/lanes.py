@@ -61,6 +61,8 @@ class LaneOwner(Protocol):
 
     def end_turn(self) -> None: ...
 
+    def tick_now(self) -> None: ...
+
 
 class PeerLink:
     """The reliable message link (lane) to one peer process. It survives TCP reconnects, but not the peer's restart."""
@@ -105,7 +107,7 @@ class Lanes:
         handover: Handover,
     ) -> None:
         self._handover = handover
-        self._inbox = Inbox(handover, owner.handle, owner.end_turn, self._accept_direct)
+        self._inbox = Inbox(handover, owner.handle, owner.end_turn, owner.tick_now, self._accept_direct)
         self._port = 0
         self._own = own
         self._secret = secret

@@ -260,8 +260,9 @@ class Shell:
         self.lanes.close()
         if self.session_writer is not None:
             self.session_writer.close()
-        if self.output is not None:
-            self.output.close()
+        output, self.output = self.output, None
+        if output is not None:
+            await asyncio.to_thread(output.close)  # it may wait for a compaction, while other slices here still serve
         if self.login_checker is not None:
             self.login_checker.close()
         self._filter_worker.close()
@@ -329,14 +330,20 @@ class Shell:
         """Pass a client socket's event to the state machine, followed by a timer tick if one is overdue.
 
         uvloop runs no timers for seconds while thousands of sockets are readable. Without ticks there are no
-        heartbeats, and the coordinator would declare this process dead.
+        heartbeats, and the coordinator would declare this process dead. That holds for every slice of the event loop.
         """
         if type(event) is ClientReads and not self._drain_due:  # a whole batch, so no more input will follow
             self.handle(event, perf_counter_ns())
             self._drain()
         else:
             self.dispatch(event)
-        if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS and self._ticker is not None and not self.is_stopped:
+        if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS:
+            for inbox in list(self._handover.inboxes.values()):
+                inbox.tick()
+
+    def tick_now(self) -> None:
+        """Tick and flush without waiting for the timer."""
+        if self._ticker is not None and not self.is_stopped:
             self._ticker.cancel()
             self._tick()
             self._drain()

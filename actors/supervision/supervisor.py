@@ -208,6 +208,7 @@ class RaySupervisor:
                 reason = str(getattr(error, "cause", None) or error).partition("\n")[0]  # drop Ray's traceback
                 log.warning("%s did not start: %s", peer, reason)
                 self.failures.append(f"{peer}: {reason}")
+                self._stop(peer, incarnation)  # or the process would outlive its last slice
                 self._shell.dispatch(SpawnFailed(peer, incarnation, reason))
 
     async def _report_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:

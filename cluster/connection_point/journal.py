@@ -283,7 +283,7 @@ class Journal:
         self.waits_for = ""
         """Why the oldest pending batch cannot be written (see `WritesWait`), or "" if nothing prevents it."""
         self.is_due = False
-        """Whether the next `take` closes the current batch. Clear it to postpone the batch to the next tick."""
+        """Whether the next `take` closes the current batch."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._changed_quietly: dict[Journalled, None] = {}
@@ -332,6 +332,13 @@ class Journal:
         if self._changed_quietly:
             self._changed |= self._changed_quietly
         self.is_due = bool(self._writes or self._changed or self._actions)
+
+    def postpone(self) -> None:
+        """Keep the current batch open until another change needs the disk, or until the next tick.
+
+        The caller must know that nobody waits for anything in the batch.
+        """
+        self.is_due = False
 
     def gone(self, one: Journalled) -> None:
         """Stop collecting the pending writes of an object that was deleted."""

@@ -119,7 +119,7 @@ class NotificationIntake:
                 can_wait &= session.durable is None
                 self._enqueue(session, chunk, exit_point, message, runs)
         if can_wait:
-            self._journal.is_due = False
+            self._journal.postpone()
         self._tokens.received(exit_point, message)
 
     def discard_publishers(self, finished: list[Key]) -> None:

@@ -4,26 +4,35 @@ import asyncio
 from types import SimpleNamespace
 
 from actors.listener.client_socket import ClientSocket
+from actors.runtime.handover import Handover
 from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
 from actors.runtime.transport import Identity
-from cluster.messages import CONNECTION_POINT, ClientBytes, Drained, Tick
+from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Drained, Tick
 
 
 def test_reads_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch):
-    clock, events = SimpleNamespace(now_ns=0), []
+    clock, events, beside = SimpleNamespace(now_ns=0), [], []
     monkeypatch.setattr("actors.runtime.shell.perf_counter_ns", lambda: clock.now_ns)
+    monkeypatch.setattr("actors.runtime.shell.TICK_S", 600)
+
+    async def started(layer, seen, handover):
+        machine = SimpleNamespace(handle=lambda event: seen.append(type(event)) or [])
+        shell = Shell(Identity(layer, 0, 1), b"secret", machine, failed=seen.append, handover=handover)
+        await shell.listen("127.0.0.1")
+        return shell
 
     async def scenario():
-        machine = SimpleNamespace(handle=lambda event: events.append(type(event)) or [])
-        shell = Shell(Identity(CONNECTION_POINT, 0, 1), b"secret", machine, failed=events.append)
-        await shell.listen("127.0.0.1")
+        handover = Handover()
+        shell, neighbour = await started(CONNECTION_POINT, events, handover), await started(MATCHER, beside, handover)
         for _ in range(3):
             clock.now_ns += TICK_OVERDUE_NS * 2 // 3
             shell.clients.received(ClientSocket(shell.clients), b"reading")
         await shell.stop()
+        await neighbour.stop()
 
     asyncio.run(scenario())
     assert events == [ClientBytes, ClientBytes, Tick, Drained, ClientBytes]
+    assert beside == [Tick, Drained]
 
 
 def test_a_stall_is_reported_once_and_before_the_input_that_waited(monkeypatch):
