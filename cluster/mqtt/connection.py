@@ -154,7 +154,12 @@ class MqttConnection:
         self._number = number
         self._settings = settings
         self._has_users = has_users
-        self._reader = PacketReader(settings.packet_bytes, topic_aliases=link_limits.TOPIC_ALIASES, topics=topics)
+        self._reader = PacketReader(
+            settings.packet_bytes,
+            topic_aliases=link_limits.TOPIC_ALIASES,
+            topics=topics,
+            subscriptions=settings.subscriptions,
+        )
         self._payloads = payloads.for_client()
         self._plain = PlainReader(settings, topics, self._payloads)
         self.link = MqttLink()

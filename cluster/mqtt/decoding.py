@@ -9,6 +9,7 @@ from __future__ import annotations
 from cluster.mqtt import fields
 from cluster.mqtt.packets import (
     BRIDGE_BIT,
+    FILTERS_MAX,
     NO_PROPERTIES,
     AuthPacket,
     ConnackPacket,
@@ -60,12 +61,13 @@ REASONS: dict[int, frozenset[int]] = {
 """The reason codes allowed in each packet type."""
 
 
-def decode(first: int, body: bytes, version: int) -> Packet:
+def decode(first: int, body: bytes, version: int, filters_max: int = FILTERS_MAX) -> Packet:
     """Decode a packet other than PUBLISH. Raises ViolationError with the reason code for the peer.
 
     Args:
         first: The packet's first byte, whose flags are already validated.
         version: The connection's version; ignored for CONNECT, which declares it.
+        filters_max: The topic filters of a SUBSCRIBE beyond this number are only counted.
     """
     kind = first >> 4
     if kind in _ANSWERS:
@@ -78,7 +80,7 @@ def decode(first: int, body: bytes, version: int) -> Packet:
     if kind == PacketType.CONNECT:
         return _connect(body)
     if kind == PacketType.SUBSCRIBE:
-        return _subscribe(body, version)
+        return _subscribe(body, version, filters_max)
     if kind == PacketType.UNSUBSCRIBE:
         return _unsubscribe(body, version)
     if kind == PacketType.SUBACK or kind == PacketType.UNSUBACK:
@@ -166,7 +168,7 @@ def _will(body: bytes, at: int, flags: int, version: int) -> tuple[Will, int]:
     return Will(topic, payload, flags >> 3 & 3, bool(flags & 0x20), properties), at
 
 
-def _subscribe(body: bytes, version: int) -> SubscribePacket:
+def _subscribe(body: bytes, version: int, filters_max: int) -> SubscribePacket:
     packet_id, at = _packet_id(body, 0)
     stop = len(body)
     properties = NO_PROPERTIES
@@ -174,9 +176,9 @@ def _subscribe(body: bytes, version: int) -> SubscribePacket:
         properties, at = read_properties(body, at, stop, PacketType.SUBSCRIBE)
         if len(properties.subscription_identifier) > 1:
             raise protocol_error("SUBSCRIBE has more than one subscription identifier")
-    requests = []
+    requests: list[TopicRequest] = []
     known: dict[int, tuple[int, bool, bool, int]] = {}
-    while at < stop:  # the fields are read inline, because a packet may have 100,000 topic filters
+    while at < stop and len(requests) < filters_max:  # the fields are read inline, which is faster
         begin = at + 2
         if begin > stop or (at := begin + (body[at] << 8 | body[at + 1])) >= stop:
             raise malformed("a packet ends within a field")
@@ -197,7 +199,13 @@ def _subscribe(body: bytes, version: int) -> SubscribePacket:
         requests.append(TopicRequest(topic_filter, qos, no_local, as_published, handling))
     if not requests:
         raise protocol_error("SUBSCRIBE has no topic filter")  # [3.8.3-2]
-    return SubscribePacket(packet_id, tuple(requests), properties)
+    excess = 0
+    while at + 2 < stop:
+        at += 3 + 256 * body[at] + body[at + 1]
+        excess += 1
+    if at != stop:
+        raise malformed("a packet ends within a field")
+    return SubscribePacket(packet_id, tuple(requests), properties, excess)
 
 
 def _unsubscribe(body: bytes, version: int) -> UnsubscribePacket:

@@ -51,6 +51,8 @@ class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     separate_copies: tuple[str, ...] = ()
     """Patterns of client ids that get a separate PUBLISH for each matching subscription with an identifier."""
     filters: FilterLimits = DEFAULT_LIMITS
+    subscriptions: int = 0
+    """How many subscriptions a client may have, which the connection point enforces."""
 
     @property
     def publication_bytes(self) -> int:

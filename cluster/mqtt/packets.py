@@ -12,6 +12,8 @@ import msgspec
 
 from cluster.mqtt.reasons import Reason
 
+FILTERS_MAX = 20_000
+"""How many topic filters of a SUBSCRIBE are decoded, unless a client may have more subscriptions. They take 25 ms."""
 BRIDGE_BIT = 0x80
 """Added to the protocol level in a bridge's CONNECT. This is Mosquitto's `try_private` extension."""
 
@@ -171,6 +173,8 @@ class SubscribePacket(msgspec.Struct, frozen=True):
     packet_id: int
     requests: tuple[TopicRequest, ...]
     properties: Properties = NO_PROPERTIES
+    excess: int = 0
+    """How many further topic filters were not decoded, and are refused."""
 
 
 class SubackPacket(msgspec.Struct, frozen=True):

@@ -58,6 +58,9 @@ _pack_length = struct.Struct("<I").pack
 DIGEST_PREFIX = "topic:"
 """Prefix of the hashed key under which a message is retained when its topic is too long to be the key."""
 
+MERGED_MAX = 512
+"""Maximum number of messages in one frame. Other clients wait while a role checks them, which takes about 8 ms."""
+
 RETAIN = 1
 """The retain flag in the first byte of a PUBLISH."""
 
@@ -279,7 +282,7 @@ class MqttPublishing:
                 type(frame) is not Publish
                 or is_whole
                 or (frame.acknowledge, frame.valid_for_ms) != (batch[0].acknowledge, batch[0].valid_for_ms)
-                or len(batch) >= self._settings.publications_per_frame
+                or len(batch) >= min(self._settings.publications_per_frame, MERGED_MAX)
                 or size + len(frame.payload) > self._settings.frame_bytes
             ):
                 yield _merged(batch)

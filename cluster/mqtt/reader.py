@@ -12,6 +12,7 @@ from cluster.mqtt.decoding import decode, protocol_of
 from cluster.mqtt.fields import text_of
 from cluster.mqtt.packets import (
     BRIDGE_BIT,
+    FILTERS_MAX,
     NO_PROPERTIES,
     BrokenStream,
     Packet,
@@ -73,6 +74,7 @@ class PacketReader:
         connect_bytes: Maximum size of CONNECT, which arrives before authentication.
         topic_aliases: The Topic Alias Maximum that this side has announced.
         version: A client passes its version. A server passes 0, and learns the version from CONNECT.
+        subscriptions: How many subscriptions the client may have.
     """
 
     def __init__(
@@ -83,7 +85,9 @@ class PacketReader:
         topic_aliases: int = 0,
         topics: KnownTopics | None = None,
         version: int = 0,
+        subscriptions: int = 0,
     ) -> None:
+        self._filters_max = max(subscriptions, FILTERS_MAX)
         self.packet_bytes = packet_bytes
         self.connect_bytes = connect_bytes
         self.topic_aliases = topic_aliases
@@ -236,7 +240,7 @@ class PacketReader:
         begin, stop = self._body(data, at, self.packet_bytes)
         if stop == 0:
             return at
-        packets.append(decode(first, data[begin:stop], self.version))
+        packets.append(decode(first, data[begin:stop], self.version, self._filters_max))
         return stop
 
     def _unexpected(self, first: int) -> ViolationError:

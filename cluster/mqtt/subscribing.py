@@ -170,12 +170,17 @@ class Subscribing:
             # These properties are copied for each topic filter, so one packet could use gigabytes.
             explanation = f"{WHERE_PROPERTY}, counted for each of {count} topic filters, has more than {limit} bytes"
             self._link.log("subscription refused", explanation)
-            self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
+            reasons = [Reason.QUOTA_EXCEEDED] * (count + packet.excess)
+            self._write(_Answer(packet.packet_id, reasons, explanation=explanation))
             return True
         answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
         self._open_chunk(answer, packet, where)
         if len(answer.reasons) < count:
             return False
+        if packet.excess:
+            answer.reasons += [Reason.QUOTA_EXCEEDED] * packet.excess
+            reason = f"one packet may have {count:,} topic filters"
+            self._explain(answer, "subscription refused", f"the last {packet.excess:,} topic filters", reason)
         self._unfinished = None
         answer.missing -= 1
         self._write(answer)

@@ -16,7 +16,15 @@ import msgspec
 
 from cluster.payloads import senml
 from cluster.payloads.binary import decode_cbor, decode_msgpack
-from cluster.payloads.decoded import BROKEN, Batch, UndecodableError, check_readings, check_size
+from cluster.payloads.decoded import (
+    BROKEN,
+    DECODED_BYTES,
+    VALUES_MAX,
+    Batch,
+    UndecodableError,
+    check_readings,
+    check_size,
+)
 from cluster.payloads.influx import decode_lines, looks_like_lines
 from cluster.payloads.text import decode_damaged_json, is_binary, number_if_obvious, short_text, to_text
 from cluster.payloads.ultralight import decode_measures, looks_like_measures
@@ -46,6 +54,8 @@ For CBOR they include tags, because a tag may enclose a map or array.
 """
 
 decode_strict_json = msgspec.json.Decoder().decode
+_decode_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_elements = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _JSON_LINES = re.compile(rb"\{[^\n]*\}[ \t\r]*+\n\s*+\{")
 _decode_lines = msgspec.json.Decoder().decode_lines
 
@@ -55,6 +65,29 @@ def _decode_json(payload: bytes) -> Any:
         return decode_strict_json(payload)
     except JSON_ERRORS:
         return decode_damaged_json(_bounded_text(payload))
+
+
+def decode_json_start(payload: bytes, kept: int) -> Any:
+    """Decode strict JSON, but of a very long list only the first `kept` elements and the last. The others become `[]`.
+
+    Building and freeing the lists and objects of 1 MB takes up to 80 ms, and skipping them 5 ms.
+    """
+    if len(payload) < DECODED_BYTES or payload.count(b"[") + payload.count(b"{") <= VALUES_MAX:
+        return decode_strict_json(payload)
+    with suppress(msgspec.ValidationError):
+        if len(members := _decode_members(payload)) <= kept:
+            return {key: _list_start(one, kept) for key, one in members.items()}
+    return _list_start(payload, kept)
+
+
+def _list_start(text: bytes | msgspec.Raw, kept: int) -> Any:
+    elements: list[msgspec.Raw] = []
+    with suppress(msgspec.ValidationError):
+        elements = _decode_elements(text)
+    if len(elements) <= max(VALUES_MAX, kept):  # a SenML pack of this length needs all its records
+        return decode_strict_json(text)
+    *first, last = map(decode_strict_json, (*elements[:kept], elements[-1]))
+    return [*first, *[[]] * (len(elements) - kept - 1), last]
 
 
 def json_lines(payload: bytes) -> list[Any] | None:

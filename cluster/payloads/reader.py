@@ -19,7 +19,14 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from cluster.payloads.decoded import TooLargeError, TooManyReadingsError, UndecodableError, Value, check_readings
+from cluster.payloads.decoded import (
+    DECODED_BYTES,
+    TooLargeError,
+    TooManyReadingsError,
+    UndecodableError,
+    Value,
+    check_readings,
+)
 from cluster.payloads.devices import DeviceTable
 from cluster.payloads.documents import UNDECODED, add_document, add_envelope
 from cluster.payloads.flattening import ATTRIBUTES, INTEGER_LOWEST, NAME_BYTES, STRING_BYTES, Collector, encoded_bytes
@@ -27,6 +34,7 @@ from cluster.payloads.formats import (
     DECODERS,
     JSON_ERRORS,
     JSON_STARTS,
+    decode_json_start,
     decode_strict_json,
     detect,
     format_of_content_type,
@@ -209,7 +217,7 @@ class PayloadReader:
             last_object = payload.rfind(b"{")
             if last_object == 0:
                 found = self._read_flat(payload, capacity)
-            elif last_object > 0:
+            elif last_object > 0 and len(payload) < DECODED_BYTES:
                 found = self._read_nested(topic, payload, capacity, meaning)
             elif len(payload) <= _WORD_BYTES <= self.string_bytes and capacity > 0 and not content_type:
                 found = _read_word(payload, meaning)
@@ -444,6 +452,8 @@ class PayloadReader:
                 return DECODERS[declared](payload), None
         if payload[0] in JSON_STARTS:
             try:
+                if meaning.is_plain and not splits:  # no path of a rule can lead into the middle of a list
+                    return decode_json_start(payload, max(self.attributes_max, 4)), None
                 return decode_strict_json(payload), None
             except JSON_ERRORS:
                 pass

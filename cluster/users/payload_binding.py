@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final
@@ -24,7 +25,7 @@ from cluster.errors import NotPermittedError
 from cluster.payloads.binary import mentions
 from cluster.payloads.decoded import DECODED_BYTES, VALUES_MAX, Batch, TooLargeError, UndecodableError
 from cluster.payloads.flattening import NAME_KEYS, SENSOR_COMMUNITY_LIST, key_name, named_values
-from cluster.payloads.formats import DECODERS, binary_candidates
+from cluster.payloads.formats import DECODERS, JSON_ERRORS, binary_candidates
 from cluster.payloads.mapping import child
 from cluster.payloads.senml import resolve_pack
 from cluster.payloads.text import PADDING, repaired_json, to_text
@@ -43,6 +44,8 @@ _NAMING_KEYS: Final = frozenset({*NAME_KEYS, "n", "bn"})
 _SENML_KEYS: Final = frozenset("n bn bt bu bv bs v vs vb s -6 -5 -4 -3 -2 0 2 3 4 5".split())  # noqa: SIM905
 _DESCRIBING_KEYS: Final = _NAMING_KEYS | _SENML_KEYS
 """A list element without any of these keys is neither a named value nor a SenML record."""
+_SENML_NAMES: Final = ("value", "time", "device")
+"""The names that a SenML pack can yield without containing them."""
 _START_BYTES: Final = 1024
 _LARGE_BYTES: Final = 16 << 10
 _FEW_MEMBERS: Final = 32
@@ -52,6 +55,7 @@ _ESCAPED_IN_TEXT = re.compile(r"[ ,=\\]|[^\x00-\x7f]")
 # An object becomes a tuple of pairs, which keeps duplicate names. NaN and control characters are accepted.
 _parse_leniently = json.JSONDecoder(object_pairs_hook=tuple, strict=False).raw_decode
 _decode_members = msgspec.json.Decoder(_Members).decode
+_validate = msgspec.json.Decoder(msgspec.Raw).decode
 _encode = msgspec.json.encode
 
 
@@ -111,16 +115,31 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
 
 
 def _selected_json(payload: bytes, roots: Collection[Root], names: Collection[str]) -> bytes:
-    """Return a JSON object with only the members that may hold one of the names, and any other payload as it is.
+    """Return JSON with only the members that may hold one of the names, and any other payload as it is.
 
     The strict parser skips a value without building it, but keeps only the last of duplicate keys. The payload
     therefore stays whole if one of those keys occurs twice, or could be spelled with an escape.
     """
-    keys = _keys_of(names).union(root[0] for root in roots if root)
-    if b"\\" in payload or any(payload.count(_encode(key)) > 1 for key in keys):
+    if b"\\" in payload:
         return payload
-    members = _members(payload)
+    if not any(_may_state(payload, name) for name in names):
+        with suppress(*JSON_ERRORS):
+            _validate(payload)
+            return b"{}"
+    keys = _keys_of(names).union(root[0] for root in roots if root)
+    members = None if any(payload.count(_encode(key)) > 1 for key in keys) else _members(payload)
     return payload if members is None else _encode({key: members[key] for key in sorted(keys) if key in members})
+
+
+def _may_state(payload: bytes, name: str) -> bool:
+    """Return whether JSON without escapes may have a value for a name.
+
+    Some string must begin like the name, unless the name is a list index or SenML composes it.
+    """
+    first = name.partition(".")[0]
+    if first.isdigit() or not first.isascii() or first in _SENML_NAMES:
+        return True
+    return b'"' + first.encode() in payload or b'"bn"' in payload
 
 
 def _may_be_json(payload: bytes) -> bool:
@@ -296,7 +315,7 @@ def _members(text: bytes | msgspec.Raw) -> _Members | None:
     """Parse the members of a JSON object (the last duplicate wins), or return None if it is not an object."""
     try:
         return _decode_members(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except JSON_ERRORS:
         return None
 
 

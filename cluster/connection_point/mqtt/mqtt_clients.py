@@ -83,6 +83,7 @@ class MqttClients:
             separate_copies=tuple(config.mqtt.separate_copies),
             expiry_s_max=config.durable.expires_s_max,
             filters=config.filter_limits,
+            subscriptions=limits.subscriptions,
         )
         self._topics = KnownTopics()
         self.payloads = payloads

@@ -13,13 +13,20 @@ from actors.web import bodies
 from actors.web.api.forms import HttpError
 from cluster import turns
 from cluster.client.core.attributes import AttributePacker
+from cluster.config import config_from
 from cluster.errors import RejectedError
-from cluster.mqtt.packets import PacketType, Properties
+from cluster.mqtt import reader as packet_reader
+from cluster.mqtt.decoding import decode
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import PacketType, Properties, SubscribePacket, TopicRequest
 from cluster.mqtt.properties import REPEATED_MAX, read_properties, write_properties
-from cluster.mqtt.reasons import ViolationError
+from cluster.mqtt.reasons import Reason, ViolationError
+from cluster.payloads import formats, reader
 from cluster.payloads.flattening import Collector, flattened
+from cluster.testing import LocalCluster
 from cluster.users import payload_binding
 from tests.unit.conversation import conversation
+from tests.unit.mqtt.device import Device
 
 
 def test_the_packer_stops_at_a_long_prefix_and_far_beyond_the_limit():
@@ -106,3 +113,51 @@ def test_a_large_object_is_parsed_only_where_a_name_can_be(members, values, monk
     payload = f'{{{members},"wave":{[1] * 10_000}}}'.encode()
     assert payload_binding.stated_values(payload, [("r",)], ["a"], []) == {"a": values}
     assert ("wave" in parse.call_args.args[0]) == (len(values) > 1)
+
+
+@pytest.mark.parametrize(
+    ("last", "name", "values"),
+    [
+        ('{"b":2}', "c", None),
+        ('{"c":2}', "c", [2]),
+        ('{"\\u0063":2}', "c", [2]),
+        ('{"b":{"c":2}}', "b.c", [2]),
+        ('{"name":"c","value":2}', "c", [2]),
+        ('{"bn":"c","n":"d","v":2}', "cd", [2]),
+        ('{"v":2}', "value", [2]),
+        ("2", "3000", [2]),
+        ('{"b":NaN}', "c", []),
+    ],
+)
+def test_a_large_batch_is_parsed_only_if_it_can_have_a_name(last, name, values, monkeypatch):
+    monkeypatch.setattr(payload_binding, "_parse_leniently", parse := Mock(wraps=payload_binding._parse_leniently))
+    payload = b"[" + b'{"a":1},' * 3000 + last.encode() + b"]"
+    assert payload_binding.stated_values(payload, [()], [name], []) == ({name: values} if values else {})
+    assert (parse.call_args.args[0] == "{}") == (values is None)
+
+
+@pytest.mark.parametrize("form", [b"%b", b'{"t":1,"a":%b,"b":{"c":[2]}}'])
+@pytest.mark.parametrize(
+    "element", [b'{"a":%d,"b":"some text"}', b"[[%d],[1,2,3,4,5,6,7]]", b'{"n":"some name","v":%d}']
+)
+def test_only_the_ends_of_a_very_long_list_are_decoded(form, element, monkeypatch):
+    payload = form % (b"[%b]" % b",".join(element % n for n in range(12_000)))
+    assert "11000" not in str(formats.decode_json_start(payload, 256))
+    attributes = reader.PayloadReader().attributes("t", payload)
+    monkeypatch.setattr(reader, "decode_json_start", lambda payload, _: json.loads(payload))
+    assert attributes == reader.PayloadReader().attributes("t", payload)
+
+
+@conversation
+async def test_the_topic_filters_beyond_the_limit_are_refused_without_being_decoded(monkeypatch):
+    body = encode(SubscribePacket(1, tuple(map(TopicRequest, "abcde"))), 5)[2:]
+    assert decode(0x82, body, 5, 2) == SubscribePacket(1, tuple(map(TopicRequest, "ab")), excess=3)
+    for cut in (1, 2, 3):
+        with pytest.raises(ViolationError, match="ends within"):
+            decode(0x82, body[:-cut], 5, 2)
+    monkeypatch.setattr(packet_reader, "FILTERS_MAX", 2)
+    async with LocalCluster(config=config_from({"client_limits": {"subscriptions": 3}})) as cluster:
+        device = await Device().connect(await cluster.listen_mqtt(), "a")
+        reasons = await device.subscribe(*"abcde")
+        assert [one == Reason.QUOTA_EXCEEDED for one in reasons] == [False, False, False, True, True]
+        await Device.close_all()
