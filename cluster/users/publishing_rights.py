@@ -68,7 +68,7 @@ class PublishingRights:
     """Enforces the publishing side of a user's permission."""
 
     __slots__ = (
-        *("_carries", "_form", "_packed", "_set", "_tested", "_text"),
+        *("_appended", "_carries", "_form", "_packed", "_set", "_tested", "_text"),
         *("_topic", "_topic_form", "_user", "_written", "is_unrestricted", "reserved"),
     )
 
@@ -86,6 +86,7 @@ class PublishingRights:
         self.is_unrestricted = form == EVERYWHERE and not values
         self.reserved = INTERNAL if carries else INTERNAL | CARRIED.difference(values)
         self._packed = {name: msgspec.Raw(_encode(value)) for name, value in values.items()}
+        self._appended = b"".join(_encode(name) + _encode(value) for name, value in values.items())
         # The topic is not part of the payload, so it is not written there.
         self._written = {name: value for name, value in values.items() if name != _TOPIC}
         self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})
@@ -114,7 +115,7 @@ class PublishingRights:
             return publication
         has_content = CONTENT in values
         is_derived = is_mqtt or self._carries
-        content = take_content(values) if is_derived or is_topic(values.get(_TOPIC)) else None
+        content = take_content(values) if is_derived or (has_content and is_topic(values.get(_TOPIC))) else None
         # An uplink or the HTTP API sends a split message's readings singly, and their rule cannot read them again.
         is_reading = (
             content is not None
@@ -130,10 +131,17 @@ class PublishingRights:
         if content is not None:
             content, [values] = self._bound(content, [values], payloads, reads_again=not is_reading)
             return _encode(content_attributes(content, payloads.string_bytes) | values)
+        count = len(values) + len(self._set)
+        is_small = publication[0] == 0x80 + len(values) and count < 16  # the header is one byte, and no name repeats
         values |= self._set
         self._check(values)
-        self._check_topic(values, payloads)
-        return _encode(_decode_raw(publication) | self._packed) if self._packed else publication
+        if _TOPIC in values:
+            self._check_topic(values, payloads)
+        if not self._packed:
+            return publication
+        if is_small and len(values) == count:  # nothing is overwritten, and appending is faster than encoding again
+            return b"%c%b%b" % (0x80 + count, publication[1:], self._appended)
+        return _encode(_decode_raw(publication) | self._packed)
 
     def _takes_readings(self, meaning: TopicMeaning) -> bool:
         """Return whether a reading's JSON stands for itself. A gateway may split a topic that this cluster does not."""

@@ -152,6 +152,12 @@ def test_what_the_role_sets_stands_over_what_the_client_says() -> None:
     assert unpack(written) == {"station": "station pza", "no2": 41.5, "floor": 3, "indoors": None}
 
 
+@pytest.mark.parametrize("count", [0, 13, 14, 15, 16, 94])
+def test_what_the_role_sets_is_added_to_a_map_of_any_size(count: int) -> None:
+    values, own = {f"a{n}": n for n in range(count)}, {"station": "pza", "floor": 3}
+    assert permission(set=own, publish="all").published(pack(values)) == pack(values | own)
+
+
 def test_an_attribute_given_twice_does_not_pass_a_second_value_on() -> None:
     twice = b"\x83" + pack("kind") + pack("noise") + pack("station") + pack("forged") + pack("kind") + pack("air")
     filtered = permission(publish='kind == "air"').published(twice)
