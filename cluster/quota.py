@@ -16,16 +16,23 @@ def with_reserve(limit: int) -> int:
     return limit + limit // 4
 
 
-def may_take(user: str, amount: int = 1, *, limit: int, used: int, held: int) -> bool:
+def share(most: int, others: int) -> int:
+    """Return how much a user may hold of a full pool, given its size with the reserve and what the other users hold."""
+    return (most - others + 1) // 2
+
+
+def may_take(user: str, amount: int = 1, *, limit: int, used: int, held: int, reserve: int | None = None) -> bool:
     """Return whether the user may take more of a pool. In a cluster without users, the user "" gets no reserve.
 
     Args:
         used: What all users hold together.
         held: What this user holds.
+        reserve: The size of the reserve, if it is not a quarter of the limit.
     """
     if used + amount <= limit:
         return True
-    return bool(user) and held + amount <= (with_reserve(limit) - (used - held) + 1) // 2
+    most = with_reserve(limit) if reserve is None else limit + reserve
+    return bool(user) and held + amount <= share(most, used - held)
 
 
 class Quota:

@@ -7,6 +7,7 @@ change to a row's fields needs a new tag. Timers are plain fields of the row.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import Any
 
 import msgspec
@@ -17,6 +18,7 @@ from cluster.folding.keys import Key
 from cluster.folding.outages import Outages
 from cluster.folding.windows import NEVER
 from cluster.language.tree import Scalar
+from cluster.quota import share, with_reserve
 
 
 class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -83,12 +85,14 @@ class FoldLimits(msgspec.Struct, frozen=True):
 class FoldBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
-    Usage is also charged to the `parent` budget, if there is one.
+    Usage is also charged to the `parent` budget, if there is one. If other users have taken the parent's bytes, the
+    budgets of a `user` draw from its reserve (`cluster/quota.py`).
     """
 
-    def __init__(self, max_keys: int, max_size: int, parent: FoldBudget | None = None) -> None:
+    def __init__(self, max_keys: int, max_size: int, parent: FoldBudget | None = None, user: str = "") -> None:
         self.keys = self.size = 0
-        self._max_keys, self._max_size, self._parent = max_keys, max_size, parent
+        self._max_keys, self._max_size, self._parent, self._user = max_keys, max_size, parent, user
+        self._by_user: dict[str, int] = {}
 
     def resize(self, max_keys: int, max_size: int) -> None:
         self._max_keys, self._max_size = max_keys, max_size
@@ -99,13 +103,16 @@ class FoldBudget:
         self.size += size
         if self._parent is not None:
             self._parent.add(keys, size)
+            if self._user and (held := self._parent._by_user.pop(self._user, 0) + size):
+                self._parent._by_user[self._user] = held
 
     @property
     def has_capacity(self) -> bool:
         """Whether this budget and its parent allow another key."""
         if self.keys >= self._max_keys or self.size >= self._max_size:
             return False
-        return self._parent is None or self._parent.has_capacity
+        parent = self._parent
+        return parent is None or parent.has_capacity or (parent.key_fill < 1 and self._share_fill(parent, 0) < 1)
 
     @property
     def key_fill(self) -> float:
@@ -121,15 +128,21 @@ class FoldBudget:
         """Return how full the budget would be with `extra` more bytes, as a fraction.
 
         The result is the higher of this budget's fraction and its parent's. The parent's last eighth is reserved for
-        its small users. A large user sees the parent as full where the reserve begins. A small user sees only the
-        reserve, so large users cannot affect a small one.
+        small clients. A large client sees the parent as full where that eighth begins. A small client sees only that
+        eighth, so large clients cannot affect a small one. Either sees its user's share instead, if that is emptier.
         """
         size, parent = self.size + extra, self._parent
         if parent is None:
             return size / self._max_size
         eighths = 8 * (parent.size + extra) / parent._max_size
         is_large = size > parent._max_size // 128
-        return max(size / self._max_size, eighths / 7 if is_large else eighths - 7)
+        own, shared = size / self._max_size, eighths / 7 if is_large else eighths - 7
+        return own if own >= shared else max(own, min(shared, self._share_fill(parent, extra)))
+
+    def _share_fill(self, parent: FoldBudget, extra: int) -> float:
+        held = parent._by_user.get(self._user, 0)
+        most = share(with_reserve(parent._max_size), parent.size - held)
+        return (held + extra) / most if self._user and most > 0 else inf
 
 
 def seconds_text(microseconds: int) -> str:

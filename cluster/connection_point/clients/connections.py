@@ -20,18 +20,21 @@ from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.clients.traces import Traces, describe, trace_event
 from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages.ids import SESSION_MASK
+from cluster.quota import may_take
 from cluster.users.gate import Gate
 from cluster.wire import frames
 from cluster.wire.frames import Bye
 
 TOKEN_FRAME_BYTES = 8192
 """When token logins are enabled, the size limit for the login frame (Hello) is at least this many bytes."""
+RESERVE_MAX = 128
+"""The most connections beyond the limit, for users who hold few. They use the spare file descriptors."""
 ROUTINE = frozenset({"redirect", "moved", "shutdown"})
 """The codes of Bye frames that are not logged, because they are part of normal operation."""
 LOST = "lost", "the connection has ended without a goodbye"
@@ -108,20 +111,38 @@ class Connections:
         )
 
     def accept(self, connection: Connection) -> None:
-        """Open a connection unless too many are open. If too many await their login, evict the oldest of those."""
-        if len(self._table.connections) >= self._limits.connections or len(self.sockets) > self._limits.connections:
+        """Open a connection unless too many are open. If too many await their login, evict the oldest of those.
+
+        The user is not known yet, so any connection may enter the reserve. `check_share` decides whether it stays.
+        """
+        is_full = max(len(self._table.connections) + 1, len(self.sockets)) > self._limits.connections + self._reserve
+        if is_full and (self._gate.is_open or not self._waiting):
             self._admission.fail(self._clock.now_ms, self._out)
-            bye = Bye("too_many", f"{self._limits.connections} connections are open (client_limits.connections)")
+            bye = self._too_many()
             self._log(connection, bye)
             self._removed.append(connection)
             connection.endpoint.send(bye)
             connection.endpoint.close()
             return
-        if len(self._waiting) >= self._limits.waiting_clients:
-            oldest = next(iter(self._waiting.values()))
-            self.refuse(oldest, Bye("too_many", f"{self._limits.waiting_clients} connections wait for their Hello"))
+        if is_full or len(self._waiting) >= self._limits.waiting_clients:
+            bye = Bye("too_many", f"{self._limits.waiting_clients} connections wait for their Hello")
+            self.refuse(next(iter(self._waiting.values())), self._too_many() if is_full else bye)
         self._waiting[connection.number] = connection
         self.add(connection)
+
+    def check_share(self, connection: Connection, held: int) -> None:
+        """Raise Refusal if the limit is reached, and the user's `held` connections are too many for the reserve."""
+        waiting = len(self._waiting) + (connection.number not in self._waiting)
+        used, limit = max(len(self._table.connections), len(self.sockets)) - waiting, self._limits.connections
+        if not may_take(connection.permission.user, limit=limit, used=used, held=held, reserve=self._reserve):
+            raise Refusal("too_many", self._too_many().reason)
+
+    @property
+    def _reserve(self) -> int:
+        return 0 if self._gate.is_open else min(self._limits.connections // 16 + 1, RESERVE_MAX)
+
+    def _too_many(self) -> Bye:
+        return Bye("too_many", f"{self._limits.connections} connections are open (client_limits.connections)")
 
     def add(self, connection: Connection) -> None:
         """Open a connection without checking the limits."""

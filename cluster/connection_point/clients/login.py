@@ -154,6 +154,9 @@ class Login:
             raise Refusal("shutdown", "this connection point is about to leave")
         if self.stops:
             raise Refusal("shutdown", "the cluster stops")
+        is_new = hello.client_id not in self._table.by_client_id
+        if is_new and connection.permission.user and not hello.client_id.startswith(PUBLISHER_PREFIX):
+            self._connections.check_share(connection, self._users[connection.permission.user])
         self.referrals.check(connection, hello)
         if hello.durable:
             if not 0 <= hello.expires_s <= self._durable.expires_s_max:

@@ -55,6 +55,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.messages.relay import FoundProgress
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink.privacy.never import Never
+from cluster.users.names import sharer_of
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 from cluster.wire.frames import Define, Defined, Done, EmitState, Facts, Refused
@@ -156,7 +157,7 @@ class Folds:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.knows_folds:
             raise FilterError("this client is too old for rules ('then ...')")
-        budget = self._budgets[session.key][0] if session.key in self._budgets else self._new_budget()
+        budget, _ = self._budgets.get(session.key) or self._new_budgets(session)
         if number not in session.folds and (not budget.has_capacity or budget.fill >= 1):
             raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
         former = session.folds.get(number)
@@ -177,8 +178,11 @@ class Folds:
             for_rows.resize(settings.client_keys, settings.client_bytes)
             for_backlog.resize(1, settings.client_bytes)
 
-    def _new_budget(self) -> FoldBudget:
-        return FoldBudget(self._client_keys, self._client_bytes, self._budget)
+    def _new_budgets(self, session: Session) -> tuple[FoldBudget, FoldBudget]:
+        is_owned = session.permission.user or (session.durable is not None and session.durable.is_owned)
+        user = sharer_of(session.client_id) if is_owned or session.is_condition else ""
+        for_rows = FoldBudget(self._client_keys, self._client_bytes, self._budget, user)
+        return for_rows, FoldBudget(1, self._client_bytes, self._backlog_budget, user)
 
     def open(
         self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
@@ -211,10 +215,7 @@ class Folds:
                 self._end_pause()  # do this first, because the outage must not affect the new rule
             self.store.listens(self._clock.time_us)
         if session.key not in self._budgets:
-            self._budgets[session.key] = (
-                self._new_budget(),
-                FoldBudget(1, self._client_bytes, self._backlog_budget),
-            )
+            self._budgets[session.key] = self._new_budgets(session)
         if session.folded_under is None:
             self._fold_under(session)
         for_rows, for_backlog = self._budgets[session.key]

@@ -191,3 +191,17 @@ def test_a_key_is_evicted_without_a_notice_once_its_window_is_empty() -> None:
     list(feed(fold, 1))
     assert (fold.advance(START_US + 29 * DAY * SECOND), len(fold.rows)) == ([], 1)
     assert (fold.advance(START_US + 31 * DAY * SECOND), len(fold.rows)) == ([], 0)
+
+
+def test_the_many_small_clients_of_one_user_leave_a_share_to_another_user() -> None:
+    point = FoldBudget(10**6, 1_280_000)
+    fleet = [FoldBudget(10**6, 300_000, point, "fleet") for _ in range(200)]
+    for client in fleet:
+        if client.has_capacity:
+            client.add(1, 10_000)
+    assert point.size == 1_280_000
+    other = FoldBudget(10**6, 300_000, point, "ana")
+    fold = Fold(parse_query("when x > 0 per k"), START_US, budget=other)
+    assert [one.what for results in feed(fold, 1) for one in results] == ["entered"]
+    other.add(0, 160_000)
+    assert (other.has_capacity, other.fill > 1) == (False, True)

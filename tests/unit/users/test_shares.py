@@ -5,9 +5,13 @@ import contextlib
 import pytest
 
 from cluster.config import config_from
-from cluster.errors import ConnectionLostError, RefusedError, RejectedError
+from cluster.errors import ConnectionLostError, FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
+from cluster.users.document import User
+from tests.unit.connection_point.test_users import EVERYBODY, greeting
+from tests.unit.connection_point.test_users import users as users_message
 from tests.unit.conversation import conversation
+from tests.unit.edge import Edge
 
 USERS = {
     "roles": {"any": {"publish": "all", "receive": "all"}},
@@ -110,3 +114,36 @@ async def test_a_condition_starts_although_a_user_has_all_durable_sessions():
         async with cluster.connect("/1", user="bob") as client:
             await client.define("hot", "true then when t > 1 per all")
             assert [one.state for one in await client.conditions()] == ["running"]
+
+
+def test_connections():
+    edge = Edge(config_from({"client_limits": {"connections": 4}}))
+    user = User("district", secrets=EVERYBODY["pza"].secrets)
+    edge.feed(users_message(ana=user, bob=user))
+
+    def log_in(name, number):
+        edge.say(connection := edge.connect(), greeting(name, client_id=f"/{number}"))
+        return getattr(edge.heard(connection)[0], "code", "")
+
+    assert [log_in("ana", number) for number in range(5)] == ["", "", "", "", "too_many"]
+    assert log_in("ana", 0) == "", "a client may replace its own connection"
+    silent = edge.connect()
+    assert [log_in("bob", number) for number in range(2)] == ["", "too_many"]
+    assert edge.bye(silent).code == "too_many"
+
+
+@conversation
+async def test_rule_state():
+    async with (
+        LocalCluster(config=config_from({"folding": {"bytes": 1 << 20}}), users=USERS) as cluster,
+        contextlib.AsyncExitStack() as stack,
+    ):
+
+        async def subscribe(user, number, keys):
+            client = await stack.enter_async_context(cluster.connect(f"/{number}", user=user))
+            await client.subscribe(f"true then silent 1h expect ({', '.join(map(str, range(keys)))}) per id")
+
+        with pytest.raises(FilterError, match="memory limit"):  # noqa: PT012
+            for number in range(100):
+                await subscribe("ana", number, 200 if number < 11 else 18)
+        await subscribe("bob", 0, 100)
