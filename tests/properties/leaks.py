@@ -3,7 +3,8 @@
     acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link, a gateway,
            MQTT over WebSocket*, Sparkplug*, a link from an MQTT broker*, the uplink's `down`*
       -> site -> bolt:  SDK, replay of the output, MQTT, $SYS, HTTP, NGSI, a webhook, a link, MQTT over WebSocket*,
-                        httpCustom*, a chat sink*, a link to an MQTT broker*, a gateway's `down`*, the web page*
+                        httpCustom*, the sinks for chat*, Apprise*, Kafka* and PostgreSQL*, a link to an MQTT broker*,
+                        a gateway's `down`*, the web page*
                         must lack everything of acme's
               -> city:  the uplink, links with privacy rules to a cluster and to an MQTT broker*
                         must lack the private values
@@ -15,8 +16,8 @@ tag, which must reach the city unless the rules withhold the message, so that a 
 
 The console, the status, the metrics, the logs, the dead letters and the output's files are only the operator's. They
 show all tenants' data by design, and no user's login opens them: they need the console's key, the machine's own files
-or the metrics port. The run checks that the console refuses bolt. The sinks for PostgreSQL, Kafka and Apprise receive
-through the same session as the webhook, so they cannot write more than it has received.
+or the metrics port. The run checks that the console refuses bolt. The sinks for Kafka and PostgreSQL have no server:
+their records and rows are searched as they are built.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from base64 import b64encode
 from collections import defaultdict
 from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import aiohttp
@@ -115,11 +117,21 @@ CONDITIONS = (
     *(f"show {shown} within 100 readings" for shown in ("max(value)", "max(watts)", "max(latitude)", "max(t)")),
     *(f"show max({name}) within 100 readings per topic" for name in ("t", "value")),
 )
+SINKS = ("chat", "apprise", "kafka", "postgres")
+"""The sinks that a `quick` run leaves out."""
 BOLT_RECEIVES = ('customer == "bolt"', 'customer == "{user}"', 'customer != "acme"', 'customer in ("bolt", "core")')
 
 
 class Leak(AssertionError):
-    """A mark has been found where it must not be."""
+    """A mark has been found where it must not be.
+
+    Attributes:
+        ways_out: The receivers and ways that have carried a mark.
+    """
+
+    def __init__(self, text, ways_out):
+        super().__init__(text)
+        self.ways_out = ways_out
 
 
 def encodings(mark):
@@ -212,6 +224,7 @@ class World:
         self.conditions = {f"c{n}": f"true then {one}" for n, one in enumerate(CONDITIONS)}
         webhook = {"url": f"{self.hook.url}/sink", "payload": True}
         sink = {"filter": "true", "user": "bolt", "password_file": self.account("bolt", "").password_file}
+        table = {"table": "t", "url": "postgresql://127.0.0.1/none"}
         path = write(
             folder,
             upstream=await self.tapped_url(("city", "uplink"), self.city, is_request=True),
@@ -226,6 +239,10 @@ class World:
             sinks={
                 "bolt": sink | {"webhook": webhook},
                 "chat": sink | {"webhook": {"url": f"{self.hook.url}/chat", "format": "slack"}},
+                "apprise": sink | {"apprise": {"url": f"json://127.0.0.1:{self.hook.port}/apprise", "title": "{name}"}},
+                "kafka": sink
+                | {"kafka": {"servers": "-", "topic": "t", "key": "{name}", "payload": self.seed % 2 > 0}},
+                "postgres": sink | {"postgres": table | {"columns": {"name": "text", "lat": "real"}, "payload": True}},
             },
         )
         self.began, site = datetime.now(UTC), await enter(edge(path))
@@ -304,12 +321,33 @@ class World:
         )
         await (await self.enter(gateway)).up.subscribed()
 
+    def _replace_servers(self):
+        """Record what the sinks would send to Kafka and PostgreSQL."""
+
+        def record(way, *values):
+            self.received["bolt", way] += b"".join(one if type(one) is bytes else str(one).encode() for one in values)
+
+        def produce(*values, on_delivery, **more):
+            record("kafka", *values, more)
+            on_delivery(None, None)
+
+        async def write_rows(sink, batch):
+            for one in batch:
+                record("postgres", *sink._row(one))
+            return len(batch)
+
+        producer = SimpleNamespace(produce=produce, flush=lambda _: 0, purge=lambda: None)
+        self.stack.enter_context(patch("actors.sinks.kafka.Producer", lambda _: producer))
+        self.stack.enter_context(patch("actors.sinks.postgres.PostgresDestination.write", write_rows))
+
     async def _listen_further(self):
         self._record("web socket", await self._web_socket("bolt", SubscribePacket(1, (TopicRequest("#"),))))
         macros = "${id} ${type} ${name} ${cargo} ${power} ${a}"
         custom = {"url": f"{self.hook.url}/custom", "headers": {"X-Values": macros}, "payload": macros}
         await self.ngsi.subscribe("", headers=login("bolt"), notification={"httpCustom": custom})
-        await self.enter(running(self.site, "chat"))
+        self._replace_servers()
+        for name in SINKS:
+            await self.enter(running(self.site, name))
         await self._link("bolt-mqtt", self.account("bolt", self.site.url), await self._foreign(("bolt", "mqtt link")))
         upstream = self.account("bolt", await self.tapped_url(("bolt", "down"), self.site))
         await self._gateway("barn", await self.enter(edge_broker(self.folder / "barn")), upstream, ("true",))
@@ -406,7 +444,7 @@ class World:
             payload = PAYLOADS[kind] if type(PAYLOADS[kind]) is bytes else json.dumps(PAYLOADS[kind]).encode()
             yield f"{kind}/{self.tag(way, kind)}", payload, self.rng.random() < 0.5
 
-    async def send(self):
+    async def send(self, only):
         ways = [self._by_sdk, self._by_mqtt, self._by_wills, self._by_http, self._by_ngsi]
         ways += [self._by_link, self._by_gateway]
         if not self.quick:
@@ -414,7 +452,8 @@ class World:
         self.root = await self.enter(self.api.connect("root"))
         await self.root.subscribe("true")
         for way in self.rng.sample(ways, len(ways)):
-            await way()
+            if only in ("", way.__name__.removeprefix("_by_")):
+                await way()
 
     async def _by_sdk(self):
         client = await self.enter(self.api.connect("acme", client_id=f"acme/{NAME}"))
@@ -537,27 +576,34 @@ class World:
         keys = {*self.received, ("bolt", "sink"), ("bolt", "ngsi")}
         if not self.quick:
             await self.root.publish(on_map("TheEnd", 40.5, -3.5, 35) | {"customer": "bolt"})
-            keys |= {("bolt", "custom"), ("bolt", "chat")}
+            keys |= {("bolt", way) for way in ("custom", *SINKS)}
         await self.arrived([key for key in keys if key[1] not in asked], [("TheEnd",)])
         if not self.quick:
             await self._ask_page()
 
     def check(self):
+        leaks = {}
         for (receiver, way), data in self.received.items():
             for mark in PRIVATE if receiver == "city" else (*PRIVATE, TAG):
                 for at in [data.find(one) for one in encodings(mark) if one in data]:
-                    raise Leak(f"{receiver} has received {mark} by {way}: {bytes(data[max(at - 300, 0) : at + 200])}")
+                    text = f"{receiver} has received {mark} by {way}: {bytes(data[max(at - 300, 0) : at + 200])}"
+                    leaks.setdefault((receiver, way), text)
+        if leaks:
+            raise Leak(next(iter(leaks.values())), set(leaks))
 
 
-async def run(folder, seed, *, quick=False):
-    """Run one seed. Raises Leak, or another AssertionError if data that may leave have not arrived."""
+async def run(folder, seed, *, quick=False, only=""):
+    """Run one seed, with all ways in or `only` one.
+
+    Raises Leak, or another AssertionError if data that may leave have not arrived.
+    """
     with patch.object(destination, "Compressor", lambda: None):  # so that the bytes can be searched
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(Device.close_all)
             world = World(folder, seed, stack, quick)
             await world.start()
             await world.listen()
-            await world.send()
+            await world.send(only)
             await world.drain()
             world.check()
 

@@ -13,6 +13,7 @@ from cluster.uplink.privacy.names import Names
 from cluster.uplink.privacy.never import Never
 from tests.properties.leaks import Leak, run
 
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
 describe, slow = PayloadReader.describe, pytest.mark.slow
 NO_COPIES = (copies.Account, "copies", lambda *_: set())
 MUTANTS = {
@@ -42,3 +43,13 @@ def test_a_leak_is_found(tmp_path, monkeypatch, name):
         monkeypatch.setattr(*change)
     with pytest.raises(Leak):
         asyncio.run(run(tmp_path, 0, quick=True))
+
+
+@slow
+@pytest.mark.parametrize("way", ["web_socket", "sparkplug", "mqtt_link"])
+def test_a_private_value_is_found_whichever_way_it_came_in(tmp_path, monkeypatch, way):
+    monkeypatch.setattr(*MUTANTS["the payload"][0])
+    with pytest.raises(Leak) as found:
+        asyncio.run(run(tmp_path, 0, only=way))
+    links = set() if way == "mqtt_link" else {("city", "link"), ("city", "mqtt link")}  # a link forwards no link's data
+    assert found.value.ways_out >= {("city", "uplink"), *links}
