@@ -93,6 +93,7 @@ class FoldBudget:
         self.keys = self.size = 0
         self._max_keys, self._max_size, self._parent, self._user = max_keys, max_size, parent, user
         self._by_user: dict[str, int] = {}
+        self._large = 0  # the bytes of large clients: this budget's own, or in a parent the sum of its children's
 
     def resize(self, max_keys: int, max_size: int) -> None:
         self._max_keys, self._max_size = max_keys, max_size
@@ -101,10 +102,12 @@ class FoldBudget:
         """Charge keys and bytes to this budget and its parent. Negative amounts release them."""
         self.keys += keys
         self.size += size
-        if self._parent is not None:
-            self._parent.add(keys, size)
-            if self._user and (held := self._parent._by_user.pop(self._user, 0) + size):
-                self._parent._by_user[self._user] = held
+        if (parent := self._parent) is not None:
+            parent.add(keys, size)
+            large = self.size if self.size > parent._max_size // 128 else 0
+            parent._large, self._large = parent._large + large - self._large, large
+            if self._user and (held := parent._by_user.pop(self._user, 0) + size):
+                parent._by_user[self._user] = held
 
     @property
     def has_capacity(self) -> bool:
@@ -112,7 +115,7 @@ class FoldBudget:
         if self.keys >= self._max_keys or self.size >= self._max_size:
             return False
         parent = self._parent
-        return parent is None or parent.has_capacity or (parent.key_fill < 1 and self._share_fill(parent, 0) < 1)
+        return parent is None or parent.has_capacity or (parent.key_fill < 1 and self.fill < 1)
 
     @property
     def key_fill(self) -> float:
@@ -136,7 +139,9 @@ class FoldBudget:
             return size / self._max_size
         eighths = 8 * (parent.size + extra) / parent._max_size
         is_large = size > parent._max_size // 128
-        own, shared = size / self._max_size, eighths / 7 if is_large else eighths - 7
+        # What large clients hold beyond their seven eighths comes from the users' reserve, not from the last eighth.
+        shared = eighths / 7 if is_large else eighths - max(8 * parent._large / parent._max_size, 7)
+        own = size / self._max_size
         return own if own >= shared else max(own, min(shared, self._share_fill(parent, extra)))
 
     def _share_fill(self, parent: FoldBudget, extra: int) -> float:

@@ -205,3 +205,15 @@ def test_the_many_small_clients_of_one_user_leave_a_share_to_another_user() -> N
     assert [one.what for results in feed(fold, 1) for one in results] == ["entered"]
     other.add(0, 160_000)
     assert (other.has_capacity, other.fill > 1) == (False, True)
+
+
+def test_a_large_client_in_the_reserve_leaves_small_clients_their_eighth():
+    point = FoldBudget(10**6, 1_280_000)
+    alarm, large, other = (FoldBudget(10**6, 10**7, point, user) for user in ("ana", "ana", "ben"))
+    alarm.add(1, 1000)
+    for client in large, other:
+        while client.fill_with(1000) < 1:
+            client.add(1, 1000)
+    assert point.size > 1_280_000
+    assert alarm.has_capacity
+    assert alarm.fill < 0.01
