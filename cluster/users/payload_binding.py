@@ -122,7 +122,7 @@ def _selected_json(payload: bytes, roots: Collection[Root], names: Collection[st
     """
     if b"\\" in payload:
         return payload
-    if not any(_may_state(payload, name) for name in names):
+    if payload.lstrip().startswith((b"{", b"[")) and not any(_may_state(payload, name) for name in names):
         with suppress(*JSON_ERRORS):
             _validate(payload)
             return b"{}"
