@@ -127,11 +127,12 @@ class Leak(AssertionError):
 
     Attributes:
         ways_out: The receivers and ways that have carried a mark.
+        ways_in: The ways by which the messages that bolt has received came in.
     """
 
-    def __init__(self, text, ways_out):
+    def __init__(self, text, ways_out, ways_in):
         super().__init__(text)
-        self.ways_out = ways_out
+        self.ways_out, self.ways_in = ways_out, ways_in
 
 
 def encodings(mark):
@@ -577,6 +578,8 @@ class World:
         if not self.quick:
             await self.root.publish(on_map("TheEnd", 40.5, -3.5, 35) | {"customer": "bolt"})
             keys |= {("bolt", way) for way in ("custom", *SINKS)}
+        # These devices acknowledge nothing, so a leak fills their window before the end.
+        keys -= {("bolt", way) for way in ("mqtt", "mqtt retained") if TAG.encode() in self.received["bolt", way]}
         await self.arrived([key for key in keys if key[1] not in asked], [("TheEnd",)])
         if not self.quick:
             await self._ask_page()
@@ -589,7 +592,9 @@ class World:
                     text = f"{receiver} has received {mark} by {way}: {bytes(data[max(at - 300, 0) : at + 200])}"
                     leaks.setdefault((receiver, way), text)
         if leaks:
-            raise Leak(next(iter(leaks.values())), set(leaks))
+            tags = self.expected | {"down": [(f"down/{TAG}", "")]}
+            ways_in = {way for way in tags if any(tag.encode() in self.received["bolt", "sdk"] for tag, _ in tags[way])}
+            raise Leak(next(iter(leaks.values())), set(leaks), ways_in)
 
 
 async def run(folder, seed, *, quick=False, only=""):

@@ -11,7 +11,8 @@ from cluster.payloads.reader import PayloadReader
 from cluster.uplink.privacy import copies, results, rules
 from cluster.uplink.privacy.names import Names
 from cluster.uplink.privacy.never import Never
-from tests.properties.leaks import Leak, run
+from cluster.users import permission
+from tests.properties.leaks import BOLT_RECEIVES, SINKS, Leak, run
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
 describe, slow = PayloadReader.describe, pytest.mark.slow
@@ -32,6 +33,10 @@ MUTANTS = {
 QUICK = "a list of names and values"
 
 
+def widened(text):
+    return "true" if text in BOLT_RECEIVES else text
+
+
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=slow) for seed in range(1, 6))])
 def test_nothing_leaks(tmp_path, seed):
     asyncio.run(run(tmp_path, seed, quick=not seed))
@@ -43,6 +48,22 @@ def test_a_leak_is_found(tmp_path, monkeypatch, name):
         monkeypatch.setattr(*change)
     with pytest.raises(Leak):
         asyncio.run(run(tmp_path, 0, quick=True))
+
+
+@slow
+def test_every_way_shows_a_role_that_is_not_applied(tmp_path, monkeypatch):
+    of_user = permission._of_user
+    monkeypatch.setattr(permission, "_of_user", lambda text, *given: of_user(widened(text), *given))
+    with pytest.raises(Leak) as found:
+        asyncio.run(run(tmp_path, 1))
+    assert found.value.ways_in == {
+        *("sdk", "mqtt", "will", "http", "http topic", "things stack", "chirpstack", "ngsi", "link", "gateway"),
+        *("web socket", "sparkplug", "mqtt link", "down"),
+    }
+    assert {way for _, way in found.value.ways_out} >= {
+        *("sdk", "rule", "shared rule", "durable", "retained", "replay", "mqtt", "mqtt retained", "events", "latest"),
+        *("ngsi", "ngsi queries", "sink", "link", "web socket", "custom", "mqtt link", "down", "map", "page", *SINKS),
+    }
 
 
 @slow
