@@ -139,13 +139,17 @@ class AccessPoint:
                 self._publications(peer, message)
             return
         match message:
+            # Until a connection point sends Renew, its messages date from before the recovery. It resends what is still
+            # needed.
             case ChangeSubscriptions() | Switch() if peer.slot in self._awaiting_renew:
                 pass
             case ChangeSubscriptions(changes):
+                # If Begin asked for it, changes are held back for the rest of the view change.
                 if self._park and self._marked:
                     self._parked_changes.append((peer, changes))
                     self._count_parked()
                 else:
+                    # The pending batch leaves first, so that the change cannot overtake earlier publications.
                     self._send_batch()
                     self._route(peer, changes)
             case Applied(connection_point, changes):

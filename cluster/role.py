@@ -122,6 +122,7 @@ class Role:
             return self.machine.handle(event)  # the data path avoids the slow match statement below
         if isinstance(event, Received) and isinstance(event.message, Gone):
             return [Disconnect(event.message.member)]
+        # Apart from Gone, the layer's state machine sees every event too, and sees it first.
         out = self.machine.handle(event)
         match event:
             case Tick(now_ms) if self._joined:
@@ -136,6 +137,8 @@ class Role:
                     self._joined = True
                     # The coordinator may have restarted and missed the earlier Left.
                     left = [Send(COORDINATOR_PEER, Left())] if self._left else []
+                    # Join identifies this process, so it precedes anything that the state machine sends on the new
+                    # lane.
                     return [Send(COORDINATOR_PEER, self._join), *left, *out]
                 if peer in self._missing:
                     self._missing.discard(peer)
@@ -143,10 +146,13 @@ class Role:
             case LaneDown(peer):
                 self._up.discard(peer)
             case Received(_, Install() | Recover() as install):
+                # This looks up the dropped members in the old views, so it runs before they are replaced.
                 out = [*out, *self._disconnect_dropped(install)]
                 self._view = view_of(install)
                 self._next = None
                 return [*out, *self._connect(self._downstream(self._view), {}, Installed(install.epoch))]
+            # Prepared is withheld until all lanes of the next view are up, so that the view change sends nothing to an
+            # unconnected peer.
             case Received(_, Prepare() as prepare):
                 assert self._view is not None, "a second view before a first"
                 self._next = view_of(prepare)

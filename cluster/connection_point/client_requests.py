@@ -49,10 +49,12 @@ class ClientRequests:
         parts = self._parts
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
+            # Only durable sessions are copied to another connection point, and the copy would miss this change.
             if session is not None and session.durable is not None and parts.client_departure.session_sender.underway:
                 return True
             if self._membership.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True
+            # The remaining reasons concern the filter, and an Unsubscribe has none.
             if session is None or isinstance(frame, frames.Unsubscribe):
                 return False
             return (
@@ -64,6 +66,8 @@ class ClientRequests:
             return self._membership.recovering or parts.contexts.is_full(connection.session)
         if isinstance(frame, frames.Define):
             return parts.condition_requests.must_wait(connection, frame)
+        # An MQTT client's filters are parsed before they become frames. EndTurn reports that cost, so it is the frame
+        # that waits when the parsing budget is spent.
         if isinstance(frame, frames.EndTurn) and connection.is_mqtt:
             return frame.cost_us > 0 and parts.filter_work.must_wait(connection, None)
         if isinstance(frame, frames.Advertise):
@@ -75,6 +79,7 @@ class ClientRequests:
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Compressed):  # it can be decompressed only once, so its Publish must not wait
+            # These are the conditions under which `handle` defers a Publish. Keep the two the same.
             after = connection.publishes_after
             return self._membership.recovering or bool(after and not parts.journal.has(after))
         if isinstance(frame, frames.Unpublish):
@@ -145,6 +150,8 @@ class ClientRequests:
             case frames.Unsubscribe():
                 connection.allowance -= CHANGE_US
                 parts.subscription_intake.unsubscribe(session, frame)
+            # An Unpublish names a replacing key or a sequence number. Keys with this prefix hold the results of
+            # conditions, which no client may withdraw.
             case frames.Unpublish(_, _, _, key) if key.startswith(KEY_PREFIX):
                 raise Refusal("malformed", "a replacing key that belongs to a condition")
             case frames.Unpublish(request, _, _, key) if key:
@@ -180,6 +187,7 @@ class ClientRequests:
                 cost = parts.interest.handle(session, frame)
                 connection.allowance -= CHANGE_US + cost
                 parts.filter_work.spend(connection, cost)
+            # The message belongs to the next Publish, for which `handle` takes it from the connection.
             case frames.Original(message):
                 connection.allowance -= BIND_US + len(message) // BIND_BYTES_PER_US
                 connection.original = message
@@ -193,6 +201,8 @@ class ClientRequests:
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)
+                # This must precede `remove`, which would treat the client as one that may not know that it is
+                # disconnected.
                 parts.interest.disconnected(session, is_lost=False)
                 parts.connections.remove(connection)
                 if end_session and session.durable is not None:

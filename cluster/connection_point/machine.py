@@ -161,6 +161,7 @@ class ConnectionPoint:
             case ClientReads():
                 self._read(event.reads)
             case Tick(now_ms, stalled_ms):
+                # The rules must learn of a stall of this process before the tick fires their timers.
                 if stalled_ms:
                     parts.folds.stalled(1000 * stalled_ms)
                 self._tick(now_ms)
@@ -180,6 +181,7 @@ class ConnectionPoint:
             case ClientFull(number) | ClientFree(number) if number in self._sockets:
                 parts.connections.full(number, isinstance(event, ClientFull))
                 self._sockets[number].set_full(isinstance(event, ClientFull))
+            # The coordinator may have restarted, so it is sent the state and the requests that it may have lost.
             case LaneUp(peer) if peer == COORDINATOR_PEER:
                 parts.login.report()
                 parts.condition_requests.ask_again()
@@ -188,6 +190,7 @@ class ConnectionPoint:
             case LaneDown(peer):
                 self._client_names.lane_down(peer)
             case Stored(upto):
+                # A durable session that waited for this write is marked, so that the end of the round serves it.
                 for one in parts.journal.stored(upto):
                     if isinstance(one, DurableSession) and one.number in self._table.sessions:
                         self._table.touched[one.number] = self._table.sessions[one.number]
@@ -205,12 +208,15 @@ class ConnectionPoint:
                 parts.payloads.sparkplug.restore(one.record for one in memory.births)
             case _:
                 pass
+        # Any event can produce output for MQTT clients, so it is flushed here and not in each case.
         if self._mqtt.pending:
             self._mqtt.flush()
             if type(event) is Drained and (
                 parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
             ):
                 self._out.append(Again())  # the flush has freed credit or queued work after the round ended
+        # Subscription changes normally leave with the event that caused them. If a single client is loading many
+        # subscriptions, they are held for a few rounds and sent in larger messages.
         if parts.forwarder.has_changes and not self._turns.has_one_busy_client():
             parts.forwarder.send_changes()
         return self._out.take()

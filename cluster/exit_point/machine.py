@@ -189,6 +189,7 @@ class ExitPoint:
             case PublishersFinished():
                 self._discard_publishers(message)
             case Cut():
+                # A Cut is ignored during a view change. The connection point repeats it until it is answered.
                 if self._view is not None and self._next is None and self._written is not None:
                     self._out += self._cuts.begin(peer.slot, message, self._view)
             case CutBarrier():
@@ -197,6 +198,8 @@ class ExitPoint:
                 self._rebuild(epoch)
             case Prepare():
                 self._prepare(view_of(message))
+            # The next three messages can outlive their view change, if it was aborted or a recovery replaced it. They
+            # are then ignored.
             case Begin(epoch):
                 if handover is not None and handover.epoch == epoch:
                     handover.begin(self._out)
@@ -210,6 +213,8 @@ class ExitPoint:
                     handover.epoch_ended(peer.slot, self._out)
                     self._go_on()
             case Commit(epoch):
+                # `_go_on` sends EpochDone when the handover has finished, without waiting for Commit. Commit only
+                # repeats it, for a coordinator that has restarted and missed it.
                 if self._epoch_done_sent or (self._view is not None and self._view.epoch == epoch):
                     self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
             case Retire(epoch):
@@ -277,7 +282,11 @@ class ExitPoint:
 
     def _release(self, share: Share) -> None:
         results = [share.results[slot] for slot in sorted(share.results)]
+        # An earlier reading of these publishers may still be tracked in a round. It needs its own state now, so that
+        # the new acknowledgements queue behind it.
         self._rounds.split_for(share.runs)
+        # A round has no state per publisher, which both a handover and the report of a rejection need. Every matcher
+        # decodes the whole batch, so the first result lists all rejections.
         is_round = self._handover is None and not results[0].rejected and are_readings(share.runs)
         if is_round and (self._written is None or self._written.takes_round(share.runs)):
             self._release_round(share.runs, results)
@@ -292,6 +301,8 @@ class ExitPoint:
             key = (run.publisher, run.instance)
             publisher = self._publisher(key, run)
             duplicates = 0
+            # A retransmission can overlap what was released before. Each path is in order, so the duplicates are always
+            # at the start of the run.
             if publisher.released >= run.first_sequence:
                 duplicates = min(publisher.released - run.first_sequence + 1, run.count)
                 skipped.update(range(first, first + duplicates))
@@ -299,6 +310,8 @@ class ExitPoint:
             skips.append(duplicates)
             share.runs.append(publisher.release(run) if duplicates < run.count else run)
             pending = Pending(0, run.client, run.first_sequence + run.count - 1, [], False, (0, 0, duplicates))
+            # A duplicate is reported with its original outcome, because the publisher may have missed the first report.
+            # Only new rejections are counted.
             if results[0].rejected or (duplicates and publisher.refused):
                 found_rejected = [
                     (run.first_sequence + at - first, reason)
@@ -326,6 +339,7 @@ class ExitPoint:
         counters["rejected"] += rejected
         counters["matched"] += matched
         counters["unmatched"] += released - matched - rejected
+        # A run that waits for neither a connection point nor the disk will get no further event, so it is settled now.
         for key, publisher, pending in owed:
             if not pending.waits:
                 self._settle(key, publisher)

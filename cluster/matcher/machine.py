@@ -165,6 +165,8 @@ class Matcher:
                 self._view = view_of(message)
             case Prepare():
                 self._prepare(view_of(message))
+            # The next five messages come from other slices, and can outlive their view change if it was aborted or a
+            # recovery replaced it. They are then ignored.
             case Mark(epoch):
                 if transfer is not None and transfer.after.epoch == epoch:
                     transfer.mark(peer.slot)
@@ -180,6 +182,8 @@ class Matcher:
             case Switch(epoch, ends):
                 if transfer is not None and transfer.after.epoch == epoch:
                     self._switched(peer.slot, ends)
+            # The matcher switches on each access point's Switch, which is ordered with the batches. Commit only makes
+            # it report whether that has finished.
             case Commit(epoch):
                 self._report_epoch_done(epoch)
             case Retire(epoch):
@@ -188,6 +192,7 @@ class Matcher:
                 self._abort(epoch)
             case Recover():
                 self._recover(message)
+            # The barrier returns on the lane that carries the results, so it arrives after every result sent so far.
             case CutBarrier():
                 self._out.append(Send(peer, message))
             case AskSeen():

@@ -104,6 +104,8 @@ class Turns:
             for frame in backlog:
                 if connection.allowance <= 0 or connection.waits or connection.full_ms is not None:
                     break
+                # Frames that follow a Hello wait for its result. If an earlier frame has closed the connection, the
+                # rest is not handled at all.
                 if connection.session is None and (connection.awaits_login or number not in self._open):
                     break
                 decoded = decode_client_frame(frame) if type(frame) is bytes else frame  # faster than `isinstance`
@@ -118,22 +120,27 @@ class Turns:
         except Refusal as refusal:
             self._connections.refuse(connection, refusal.bye)
             return
+        # The connection was closed above, as by a Goodbye, and must not be scheduled again.
         if connection.session is None and number not in self._open:
             return
         if connection.allowance < REFILL_BELOW_US:
             self._spent[number] = connection
         if handled < len(backlog):
             connection.backlog = backlog[handled:]
+            # Retrying in every round would be wasted, because only a tick or the parser's result can unblock the frame.
+            # Both lead to `unpark`.
             if connection.waits and self._client_requests.waits_for_filter(connection):
                 self._behind.pop(number, None)
                 self._parked[number] = connection
             else:
                 self._behind[number] = connection
+            # Pausing the socket bounds the backlog, and passes the back pressure on to the client.
             self._connections.pause(connection)
             return
         connection.backlog = ()
         if connection.paused:  # every connection that had a backlog is paused
             self._behind.pop(number, None)
+            # The client left while its frames were queued, and `disconnected` deferred the removal until now.
             if connection.ended:
                 self._connections.remove(connection, *LOST)
             elif connection.full_ms is None:

@@ -154,9 +154,14 @@ class PublicationIntake:
         publications, first = session.publications, frame.first_sequence
         lengths, payload = frame.lengths, frame.payload
         count, size = len(lengths) // 4, len(payload)
+        # A connection's first frame may start at any sequence. In a later frame, `_start` refuses the mismatch.
         if first != publications.next_sequence:
             self._start(session, first)
+        # `credited` is the last sequence that must be within the client's credit. For a split message it is the first
+        # reading.
         credited, split, has_no_credit = first + count - 1, b"", False
+        # A split message arrives in one of two forms. From MQTT, it is a single publication. From other clients, it is
+        # the readings, preceded by an Original that must split into exactly those readings.
         if count == 1 and publications.is_mqtt and is_split(payload):
             count, split = reading_count(payload), payload
         elif original and count <= READINGS_MAX:
@@ -169,6 +174,8 @@ class PublicationIntake:
         last = first + count - 1
         self.credit.take(session, credited, count, size)
         publications.next_sequence = last + 1
+        # Later layers have shortcuts for an MQTT message whose publisher has nothing else in flight. They may also
+        # delay its acknowledgement, but only if the client has the credit to publish again meanwhile.
         can_wait = is_single_reading = False
         if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
@@ -191,6 +198,8 @@ class PublicationIntake:
             is_single_reading,
         )
         self._recent.accepted.append(run)
+        # A refused publication is replaced by a placeholder instead of being removed. The sequence thus has no gap, and
+        # the refusal reaches the client in order, as a rejection by the matchers.
         if split:
             split, lengths, payload = self._split(session, run, split, lengths, payload)
             run = replace(run, split=split) if split and split is not REFUSED else run
@@ -200,10 +209,13 @@ class PublicationIntake:
             lengths, payload = self._authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
             lengths, payload = self._marked(session, frame, lengths, payload)
+        # `size` is still that of the client's payload, because the acknowledgement must return the credit that was
+        # taken.
         taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
         self._counters["accepted"] += count
         session.traffic.published += count
+        # A split message is retained whole, under the sequence of its last reading.
         if frame.valid_for_ms and split:
             self._keep(
                 session, replace(frame, first_sequence=last, keys=frame.keys[:1]), [split], now_us, is_whole=True
@@ -379,12 +391,15 @@ class PublicationIntake:
             count = upto - own.acknowledged
             if count <= 0:
                 continue  # a duplicate after a recovery
+            # Acknowledgements are cumulative. Once a client has retained anything, each of them must therefore wait
+            # behind its disk writes. `_defer` calls this method again with `is_saved` set.
             if own.kept_any and not is_saved:
                 self._defer(session, ((client, upto, rejected), outcome))
                 continue
             own.acknowledged = upto
             total += count
             hits, refused, repeated = outcome
+            # The usual outcome is summed locally, and recorded once after the loop.
             if refused or repeated:
                 self.outcomes.record(count, outcome)
             else:
@@ -393,17 +408,21 @@ class PublicationIntake:
             if refused or own.standing != credit.best or not own.is_mqtt:
                 credit.acknowledged(session, count, refused)
             unacknowledged = own.unacknowledged
+            # A run is resent whole after a recovery, so it stays buffered until its last publication is acknowledged.
             while unacknowledged and (run := unacknowledged[0][0]).first_sequence + run.count <= upto + 1:
                 size = unacknowledged.pop(0)[3]
                 own.flight_bytes -= size
                 own.unreported_bytes += size
                 credit.pool_bytes -= size
+            # Failures, and acknowledgements that an application waits for, are reported at once. Any other report only
+            # returns credit, and is put off for as long as the module's docstring describes.
             if rejected or (own.not_kept and own.not_kept[0][0] <= upto) or own.refused.reasons:
                 self._report_failures(session, rejected)
             elif own.awaited > own.reported:
                 self._report(session, [], [])
             elif own.is_mqtt:
                 if (
+                    # Adding the client's number staggers the reports of devices that publish in step.
                     not (upto + client) % REPORT_EVERY
                     or 2 * (upto - own.reported) >= own.granted_window
                     or 2 * (own.unreported_bytes + own.flight_bytes) >= own.granted_window_bytes

@@ -156,6 +156,8 @@ class ValidIndex:
         only = conjunction[0] if len(conjunction) == 1 else None
         if type(only) is OneOf and only.attribute == TOPIC and len(only.values) == 1 and not only.negated:
             return [self._attributes[TOPIC].postings.of(hash(only.values[0]))]  # the usual MQTT subscription
+        # Each test is a union of postings that contains every match. An atom that the index cannot serve is left out,
+        # which only adds candidates.
         tests: list[Alternatives] = []
         patterns, unindexed = [], []
         for atom in conjunction:
@@ -163,18 +165,22 @@ class ValidIndex:
                 index = self._attributes.get(atom.attribute)
                 if index is None:
                     unindexed.append(atom.attribute)
+                # An index that is still being built would miss publications.
                 elif index.is_complete:
                     index.used_ms = now_ms
                     tests.append([index.postings.of(hash(value)) for value in atom.values])
             elif type(atom) is Pattern and atom.attribute == TOPIC and atom.operator != "matches":
                 patterns.append(atom)
+            # The atom excludes strings, so only the publications without a topic can match.
             elif type(atom) is Kinds and atom.attribute == TOPIC and not atom.mask & STRING:
                 tests.append([self._depths[_NO_TOPIC]])
+        # The patterns are looked up together, because a negated one can limit the number of levels for the others.
         if patterns:
             tests += self._by_levels(patterns)
         if len(tests) > 1:
             tests.sort(key=_size)
         fewest = _size(tests[0]) if tests else self._count
+        # The new index serves later searches. This one continues without it.
         if unindexed and fewest > FEW:
             self._build(unindexed, now_ms)
         clause = [alternatives[0] for alternatives in tests if len(alternatives) == 1]

@@ -139,12 +139,14 @@ class Initial:
         parts = self.parts.values()
         while len(chosen) < most and most_bytes > 0:
             heads = [part.buffer[0] for part in parts if part.buffer]
+            # A connection point whose next page is missing may hold a smaller key than all of these.
             if not heads or (len(heads) < len(parts) and self.waits):
                 break
             first = heads[0] if len(heads) == 1 else min(heads, key=_key)
             key, count = _key(first), 1
             if is_split(first.payload):
                 if takes_original is None or not takes_original(first.payload):
+                    # The readings have their own, smaller keys, so the smallest head must be chosen again.
                     self._separate(key, string_bytes)
                     continue
                 count = reading_count(first.payload)
@@ -156,17 +158,24 @@ class Initial:
                     other = part.buffer.popleft()
                     if other.settled and not first.settled:
                         first = other
+            # The position advances even if the publication is skipped below, so that a restarted search does not return
+            # it again.
             self.upto = key
+            # A version that is older than one already seen for its replacing key has been replaced, although its
+            # connection point had not deleted it yet.
             if first.key:
                 if first.version < self._newest.get(first.key, 0):
                     continue
                 if contested:
                     self._newest[first.key] = first.version
+            # Live delivery from this publisher began at or before this sequence, so the subscriber gets the publication
+            # that way.
             if not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]:
                 passed.append(first)
                 continue
             if wanted is not None and not wanted(first):
                 continue
+            # A live copy may still be in flight. Record the sequences, one for each reading, so that `admits` drops it.
             if not first.settled:
                 self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1))
             chosen.append(first)

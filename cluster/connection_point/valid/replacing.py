@@ -376,12 +376,15 @@ class Replacing:
         match content:
             case FindKeys(query, keys, payloads, places):
                 holders = [(key, holder) for key in keys if (holder := self._store.holder(key)) is not None]
+                # Only a claim that checks permissions needs the payloads.
                 if not payloads:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
                 contested = self._contest(keys, places) if places else []
                 self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested, self.is_watched))
             case FoundKeys(query, version, holders, contested, is_watched):
                 self.is_watched |= is_watched
+                # Even a stale reply advances the counter. The next version assigned here must exceed all that the peer
+                # knows.
                 self._hear(version)
                 claim = self._answered(query, sender)
                 if claim is not None:
@@ -394,12 +397,18 @@ class Replacing:
                 higher, count = [], len(self._store)
                 for key, version, publisher, instance, sequence in claims:
                     self._hear(version)
+                    # These local claims may be about to check permissions against the publication that is replaced
+                    # here, so they must query again.
                     for number in self._restricted.get(key, ()):
                         self._claims[number].is_late = True
                     holder = self._give_way(key, version, (publisher, instance, sequence))
                     if holder is not None:
                         higher.append((key, msgspec.structs.replace(holder, payload=b"")))
+                # A publication that was just deleted may live on at the receiver of a handover. The sender then repeats
+                # its request, to reach that copy.
                 may_have_copy = self.has_handed_over and len(self._store) < count
+                # If the reply preceded the disk write, a crash could restore a publication whose replacement has been
+                # acknowledged.
                 self._send_written(sender, ReplacedValid(query, higher, may_have_copy))
             case ReplacedValid(query, higher, may_have_copy):
                 claim = self._answered(query, sender)
@@ -407,6 +416,8 @@ class Replacing:
                     claim.must_repeat |= may_have_copy
                     for key, holder in higher:
                         self._beaten(claim, key, holder)
+                    # `_beaten` may have given the claim a higher version, which clears `query`. The second phase then
+                    # starts again once that version is on disk.
                     if claim.query and not claim.waiting:
                         (self._replace if claim.must_repeat else self._complete)(claim)
 

@@ -139,10 +139,15 @@ class ValidPublications:
         if key in self._valid or key in self._withdrawn:
             return None
         settings, usage, user = self._settings, self._usage, _sharer(key, valid)
+        # `kind` is set if the publisher is the cluster itself, which retains the results of its rules.
         kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
         sharer = user if login or kind else ""
+        # A client's key may be in use at another connection point, which is not known yet. Such a publication is
+        # admitted into the reserve, and `shortage` checks it again when the peers have replied.
         holder = self._holders.get(valid.key)
         times = RESERVE if holder is not None or (valid.key and not kind) else 1
+        # Each limit applies only if the publication can raise what it counts. Replacing one's own publication leaves
+        # the user's count unchanged, replacing any leaves the total count unchanged, and only a larger one adds bytes.
         is_own = holder is not None and sharer_of(holder[0]) == user
         reason = None if is_own else usage.user_shortage(user, user_most, times)
         if holder is None:

@@ -228,6 +228,8 @@ class Validity:
             if for_ms > self._settings.for_s_max * 1000 and not is_mqtt:
                 reason = f"valid for {for_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
         not_kept: list[tuple[int, str]] = []
+        # Without peers, a claim calls `fits` before this method returns, and a refusal is part of the result. With
+        # peers, the call comes later, and only `deny` can still report the refusal.
         has_returned = False
 
         def fits(key: Key, replaced: list[KeyHolder]) -> bool:
@@ -251,15 +253,20 @@ class Validity:
                     continue  # a retransmission of a publication that has been replaced
             is_new = key not in self.store
             why_not = reason or self.store.add(key, kept, user_most, login)
+            # A publication with a key is only admitted provisionally, so `fits` counts its outcome.
             if why_not is not None or not kept.key:
                 self._count_outcome(publisher, why_not)
             if why_not is not None:
                 not_kept.append((key[2], f"not kept as valid: {why_not}"))
+            # A retransmission that is already stored has had its claim. Of several new publications with the same key,
+            # only the last is claimed.
             if kept.key and is_new and key in self.store:
                 if kept.key in claimed:
                     self.store.remove(claimed[kept.key])
                 claimed[kept.key] = key
         claims = list(claimed.items())
+        # For a permission check, the peers reply with the payloads of their publications. Small claims bound the size
+        # of those replies.
         most = len(claims) if permits is None else AUTHORISED_AT_ONCE
         for first in range(0, len(claims), most or 1):
             self.replacing.claim(dict(claims[first : first + most]), permits=permits, deny=deny, fits=fits)

@@ -473,18 +473,22 @@ class Outbox(SessionQueue):
             credit = self.flight.credit
             if credit <= 0:
                 break
+            # Entries in `_queue` are older than those in `_fresh`. A fresh entry that is sent here never meets an
+            # overflow policy.
             entry = next(iter(self._queue.values())) if self._queue else self._fresh[0]
             if self._sieve is not None and not self._sift(entry, self._sieve):
                 continue
             chunk = entry.chunk
             size = chunk.size
             count = min(len(chunk), credit)
+            # At least one notification is taken, or an oversized one would block the queue for ever.
             if size > self._frame_bytes:
                 count = min(count, max(1, self._fitting_frame(chunk)))
             chunk, rest = chunk.split(count) if count < len(chunk) else (chunk, None)
             self._leave(entry, rest)
             self.flight.add(len(chunk), chunk.size)
             alone = entry.strictness != _LATEST  # conflated entries are single notifications, so they are merged
+            # `facts` has an item for every notification of a chunk or for none, so the two kinds cannot be joined.
             alike = bool(groups) and bool(chunk.facts) is bool(groups[-1][0].facts)
             if group_size is not None and alike and not alone and group_size + chunk.size <= self._frame_bytes:
                 groups[-1].append(chunk)
@@ -492,6 +496,7 @@ class Outbox(SessionQueue):
             else:
                 groups.append([chunk])
                 group_size = None if alone else chunk.size
+        # Sending has made space, which may unblock the publishers of entries that were beyond the limit.
         self._advance()
         return [joined(group) for group in groups]
 
