@@ -115,6 +115,8 @@ def wanted_target(
     # Each layer is resized as a grid; all but the matchers have a single row.
     grids = {layer: [list(slots)] for layer, slots in present.slots.items()}
     grids[MATCHER] = [list(present.grid[index]) if index < len(present.grid) else [] for index in range(sizes[COPIES])]
+    # Slots that this request frees stay in `held`. Their processes run until the transition ends, so no new slice can
+    # use them.
     held = {*taken, *(Peer(layer, slot) for layer, slots in present.slots.items() for slot in slots)}
     for name, layer in PLURALS.items():
         for slots in grids[layer]:
@@ -122,6 +124,7 @@ def wanted_target(
             slots += _take_free(layer, held, sizes[name] - len(slots))
     if not isinstance(replaced, list | tuple):
         raise TargetError(f"replace is {replaced!r}; expected a list of [layer, slot]")
+    # Replacing comes after resizing, so a slice that the request removes anyway is reported as not in the cluster.
     for entry in replaced:
         if not isinstance(entry, list | tuple) or len(entry) != 2 or type(entry[1]) is not int:
             raise TargetError(f"replace has {entry!r}; expected [layer, slot]")
@@ -132,6 +135,7 @@ def wanted_target(
         if row is None:
             known = ", ".join(map(str, sorted(chain(*grids[layer]))))
             raise TargetError(f"{layer} {slot} is not in the cluster; its slots are {known}")
+        # The replacement joins the same row, which keeps a matcher's copy at its size.
         row.remove(slot)
         row += _take_free(layer, held, 1)
     return Target({layer: sorted(chain(*grid)) for layer, grid in grids.items()}, [*map(sorted, grids[MATCHER])])

@@ -125,6 +125,8 @@ class EventTime:
 
         If the reading must be skipped, count it and return None.
         """
+        # Most readings need no further checks: the clock is not corrected, and the timestamp is in order and not in the
+        # future.
         is_usual = not clock.shift_us and clock.origin == OWN and clock.done_us <= own_us <= wall_us + SKEW_US
         if is_usual and clock.newest_us <= own_us < clock.newest_us + LEAP_US:
             clock.suspect = None
@@ -132,11 +134,16 @@ class EventTime:
         expected_us = wall_us if clock.origin == ASSUMED else clock.expected_us(now_us) + clock.excused_us
         at_us = clock.corrected_us(own_us, expected_us, wall_us) if clock.shift_us else own_us
         is_future = at_us > max(wall_us, expected_us) + SKEW_US
+        # For a periodic report, a reading is too old only if its whole period has closed.
         is_stale = (self._rule.period_end(at_us) - 1 if self._is_periodic else at_us) < clock.done_us
         if is_future or (is_stale and not self._is_stateless):
+            # Only a timestamp in the future, or one that goes back, suggests that the device's clock was set. Any other
+            # stale reading has merely been delayed.
             is_back = at_us <= clock.newest_us if self._is_periodic else at_us < clock.newest_us - self._late_us
+            # A repeated timestamp is usually a duplicate. It shows a stopped clock only if it is implausible in itself.
             may_stand = is_future or own_us < max(EARLIEST_US, expected_us - LEAP_US)
             if (is_future or is_back) and clock.confirms(own_us, now_us, may_stand=may_stand):
+                # The key adopts the device's new clock, and its own time continues without a jump.
                 clock.shift_us, clock.suspect = expected_us - own_us, None
                 return expected_us
             if not (is_future or is_back) and self._trusts_spacing:
@@ -149,14 +156,18 @@ class EventTime:
                 behind = seconds_text(clock.done_us - at_us)
                 reason, problem = "late", f"{behind} before a reading of its key that was already processed"
             else:
+                # The reading is out of order, but recent enough for the rule to use it.
                 return at_us
             self._table.skips.add(reason, f"{value_text(self._attribute, attributes)}, {problem}")
             return None
+        # A jump of years that still ends in the past passes the test for the future. Accepting one corrupt timestamp
+        # would make all real readings late, so the next reading must confirm the jump.
         is_leap = EARLIEST_US <= expected_us < at_us - LEAP_US and at_us < wall_us - LIVE_US
         if is_leap and (clock.suspect is None or abs(own_us - clock.suspect[0]) > LEAP_US):
             clock.suspect = own_us, now_us
             self._table.skips.add("future", f"{value_text(self._attribute, attributes)}, years after its key's time")
             return None
+        # This also ends a correction, if `corrected_us` found that the device's clock is right again.
         clock.shift_us, clock.suspect = at_us - own_us, None
         return at_us
 

@@ -208,23 +208,28 @@ def _difference(node: Compared) -> Linear:
 def _linear(node: ValueNode, current: set[str]) -> Linear:
     if isinstance(node, Constant) and isinstance(node.value, int | float) and not isinstance(node.value, bool):
         return _sum({}, {None: Fraction(1)}, Fraction(node.value))
+    # `last(x)`, `min(x)` and `max(x)` include the current x only if the reading has one. That is certain for the names
+    # in `current`, without which the comparison is unknown.
     if (name := _follows(node)) in current:
         if isinstance(node, Aggregate) and node.function != "last":
             # The term `node` now stands for the distance from the current value to the extreme, which is not negative.
             return {PresentValue(name): Fraction(1), node: Fraction(1 if node.function == "max" else -1)}
         return {PresentValue(name): Fraction(1)}
+    # An empty combination is zero, and so is its absolute value.
     if isinstance(node, Absolute) and not _linear(node.operand, current):
         return {}
     if isinstance(node, Arithmetic):
         left, right = _linear(node.left, current), _linear(node.right, current)
         if node.operator in "+-":
             return _sum(left, right, Fraction(1 if node.operator == "+" else -1))
+        # 0 / x is 0, and x / x is 1. The case x = 0 can be ignored, because it makes the comparison unknown.
         if node.operator == "/" and (not left or left == right):
             return {None: Fraction(1)} if left else {}
         if right.keys() == {None}:
             return _sum({}, left, right[None] if node.operator == "*" else 1 / right[None])
         if node.operator == "*" and left.keys() <= {None}:
             return _sum({}, right, left.get(None, Fraction(0)))
+    # Anything that is not linear becomes a term of its own, which can still cancel against an identical one.
     return {node: Fraction(1)}
 
 

@@ -84,6 +84,8 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
         case HowMany():
             yield node.name, VALUE
         case Compared():
+            # A constant fixes the type of the other side. Without one, an equality or a comparison of plain values
+            # works for any type, and everything else is arithmetic.
             constants = [_KINDS[type(one.value)] for one in (node.left, node.right) if isinstance(one, Constant)]
             is_equality = node.operator in ("==", "!=")
             is_plain = all(isinstance(one, PresentValue | LastValue | LastTold | ContextName) for one in children(node))
@@ -96,6 +98,7 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             kinds = STRING if isinstance(node.predicate, StringMatch) else VALUE
         case Aggregate():
             kinds = VALUE if node.function in ("count", "first", "last", "previous") else NUMBER
+        # `x where c` yields x, so it passes on the types that its parent accepts.
         case Selected():
             pass
         case _:

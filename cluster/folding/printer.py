@@ -46,8 +46,10 @@ def _text(node: Node) -> tuple[str, int]:
         return name_text(node.name), _FACTOR
     if isinstance(node, Arithmetic):
         level = _ADD if node.operator in "+-" else _MULTIPLY
+        # The parser stores -x as 0 - x. A constant is excluded, because `-5` would parse back as a single constant.
         if node.operator == "-" and node.left == Constant(0) and not isinstance(node.right, Constant):
             return "-" + _inside(node.right, _FACTOR), _FACTOR
+        # Operators associate to the left, so a right operand of the same precedence needs parentheses: a - (b - c).
         return f"{_inside(node.left, level)} {node.operator} {_inside(node.right, level + 1)}", level
     if isinstance(node, Compared):
         return f"{_inside(node.left, _ADD)} {node.operator} {_inside(node.right, _ADD)}", _COMPARE
@@ -62,6 +64,7 @@ def _text(node: Node) -> tuple[str, int]:
     if isinstance(node, AnyOf):
         return " or ".join(expression_text(one) for one in node.operands), _JOIN
     if isinstance(node, AllOf):
+        # `or` and `and` share one precedence level here, so `_inside` would not add these parentheses.
         inside = [
             f"({expression_text(one)})" if isinstance(one, AnyOf) else expression_text(one) for one in node.operands
         ]

@@ -398,6 +398,8 @@ def _make_key(m: int) -> int:
     columns = 0
     store64(key + KEY_COUNTS, 0)
     if best == FULL:
+        # The cluster is reached through the most selective predicate, or else through the first range's attribute. The
+        # other predicates and all ranges go into the key, so only the `others` remain to be verified.
         access_predicate = 0
         if predicates:
             access = _best_predicate(m)
@@ -415,6 +417,8 @@ def _make_key(m: int) -> int:
             columns = _put_range(m, index, columns)
         store32(key + KEY_COUNTS, columns)
         return (2 * other_attribute) << 1 | (1 if others else 0)
+    # The key covers at most one constraint. The guard is chosen from the rest, from weakest to strongest: the presence
+    # of an attribute, the presence of an attribute that another range tests, and a predicate.
     guard = 2 * other_attribute
     if ranges and not (best == ONE_RANGE and ranges == 1):
         other = 1 if best == ONE_RANGE and chosen == 0 else 0
@@ -423,6 +427,7 @@ def _make_key(m: int) -> int:
     for index in range(predicates):
         predicate = load64(plan + _PREDICATES + 16 * index)
         share = load_double(plan + _PREDICATES + 16 * index + 8)
+        # SET and STRING predicates cannot be guards, because LIVE marks them only if a cluster is filed under them.
         if (
             not (best == ONE_PREDICATE and index == chosen)
             and load64(m + P_META + 8 * predicate) & 0xFF not in (SET, STRING)

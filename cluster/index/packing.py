@@ -280,6 +280,7 @@ def _put_pattern(out: int, operator: int, text: int, length: int) -> int:
 
 @compiled
 def _interval(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]:
+    # A failed read returns the address 0, and so does every read after it. One check therefore covers all four.
     at, low_kind, low_bits = _value(at, end)
     at, high_kind, high_bits = _value(at, end)
     at, low_open = _bool(at, end)
@@ -291,10 +292,13 @@ def _interval(attribute: int, at: int, end: int, out: int) -> tuple[int, int, in
     high = _INFINITY if high_kind == NIL else _double(high_kind, high_bits)
     low_kind, low_bits = predicates.canonical(low_kind, low_bits)
     high_kind, high_bits = predicates.canonical(high_kind, high_bits)
+    # A single point is stored as an equality, which a hash lookup finds.
     if low_kind == high_kind and low_bits == high_bits and not low_open | high_open:
         store64(out, IN_EQUAL | head | low_kind << 32)
         store64(out + 8, low_bits)
         return at, out + 16, PACKED
+    # The R-trees hold only closed bounds of doubles. An open bound moves to the adjacent double, unless that could skip
+    # an integer. It then stays as it is, and `flags` asks for an exact comparison.
     flags = 0
     if low_kind != NIL:
         if _is_exact(low):
@@ -310,6 +314,7 @@ def _interval(attribute: int, at: int, end: int, out: int) -> tuple[int, int, in
         # The interval is empty, so emit a kind test that no value passes.
         store64(out, IN_KINDS | head)
         return at, out + 8, PACKED
+    # The range is written even if an exact comparison follows, because only a range can be indexed.
     store64(out, IN_RANGE | head)
     store_double(out + 8, low)
     store_double(out + 16, high)

@@ -225,6 +225,8 @@ def compare_numbers(kind: int, bits: int, other_kind: int, other_bits: int) -> i
     number = double_of(bits) if kind == DOUBLE else double_of(other_bits)
     whole_kind = other_kind if kind == DOUBLE else kind
     whole = other_bits if kind == DOUBLE else bits
+    # Converting the integer to a double could round it, so the double is rounded down instead. Doubles outside the
+    # range from -2**63 to 2**64 are decided first, because their floor would overflow.
     if number >= 18446744073709551616.0:
         order = 1
     elif number < -9223372036854775808.0:
@@ -237,6 +239,7 @@ def compare_numbers(kind: int, bits: int, other_kind: int, other_bits: int) -> i
         order = -1  # the integer is at least 2**63, where no double has a fraction
     else:
         order = 1 if math.floor(number) >= whole and number < 9223372036854775808.0 else -1
+    # `order` compares the double with the integer, whichever of them came first.
     return order if kind == DOUBLE else -order
 
 
@@ -283,6 +286,7 @@ def holds(m: int, record: int, payload: int) -> bool:
         type_ = operation & 0xFF
         attribute = (operation >> 8) & 0xFFFFFF
         extra = (operation >> 32) & 0xFFFFFFFF
+        # Values are not cleared between publications. An attribute's value is current only if it has the stamp.
         present = load64(m + LIVE + 16 * attribute) == stamp
         if type_ == TRUE:
             if not present or not predicates.is_true(m, extra, payload):
@@ -291,6 +295,7 @@ def holds(m: int, record: int, payload: int) -> bool:
             if not present:
                 return False
             number = load_double(m + A_NUMBER + 8 * attribute)
+            # A value that is not a number is stored as NaN, which fails both comparisons.
             if not (load_double(at + 8) <= number <= load_double(at + 16)):
                 return False
             at += 16
@@ -303,6 +308,8 @@ def holds(m: int, record: int, payload: int) -> bool:
                 return False
             at += 16
         elif type_ == NOT_IN:
+            # A negated test is unknown, not true, for a missing value or one of another type. So the type is checked
+            # first, here and for NOT_STRING.
             if not present or not kind_bit(load64(m + A_KIND + 8 * attribute)) & load64(at + 8):
                 return False
             if predicates.is_true(m, extra, payload):
@@ -314,11 +321,13 @@ def holds(m: int, record: int, payload: int) -> bool:
             if predicates.is_true(m, extra, payload):
                 return False
         else:
+            # The operation is NEAR, and `attribute` is the latitude. Bit 31 of `extra` negates the test.
             longitude = extra & 0xFFFFFF
             if not present or load64(m + LIVE + 16 * longitude) != stamp:
                 return False
             first = load_double(m + A_NUMBER + 8 * attribute)
             second = load_double(m + A_NUMBER + 8 * longitude)
+            # Only NaN differs from itself, so this rejects a coordinate that is not a number.
             if first != first or second != second:
                 return False
             near = is_near(first, second, load_double(at + 8), load_double(at + 16), load_double(at + 24))

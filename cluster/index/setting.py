@@ -195,11 +195,14 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
 
     Returns the number of attributes in S_PRESENT and the number of predicates in S_ACTIVE.
     """
+    # A new stamp invalidates all marks of the previous publication, so nothing has to be cleared. Entry 0 of LIVE is
+    # the guard that is always true.
     stamp = load64(m + H_STAMP) + 1
     store64(m + H_STAMP, stamp)
     store64(m + LIVE, stamp)
     publications = load64(m + H_PUBLICATIONS) + 1
     store64(m + H_PUBLICATIONS, publications)
+    # Each publication weighs a little more than the last. That ages the statistics without touching the old counts.
     weight = load_double(m + H_WEIGHT)
     store_double(m + H_TOTAL, load_double(m + H_TOTAL) + weight)
     store_double(m + H_WEIGHT, weight * _GROWTH)
@@ -208,6 +211,7 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
         at = entry + ENTRY_BYTES * index
         place = load64(at + 8)
         attribute = predicates.find_attribute(m, load64(at), payload + (place & _LOW_32), (place >> 32) & 0xFFFF)
+        # No filter uses this name.
         if attribute == 0:
             continue
         if load64(m + LIVE + 16 * attribute) != stamp:
@@ -225,6 +229,7 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
             number = double_of(other) if kind > BOOLEAN else _NAN
             store_double(m + A_NUMBER + 8 * attribute, number)
     active = 0
+    # The samples of values fill quickly at the start, and then take one publication in 32.
     sampled = publications < 512 or publications & 31 == 0
     for index in range(present):
         attribute = load32(m + S_PRESENT + 4 * index)
@@ -251,6 +256,8 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
                 if load32(m + P_CLUSTERS + 4 * token):
                     store32(m + S_ACTIVE + 4 * active, token)
                     active += 1
+                # The equality also makes true every set that contains it. Only the sets that have a cluster are linked
+                # here; `is_true` evaluates the others on demand.
                 link = load32(m + P_OWNERS + 4 * token)
                 while link:
                     owner = load32(m + LINKS + 8 * link)

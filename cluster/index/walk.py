@@ -177,6 +177,8 @@ def _walk_one(
         return 0, -attributes, 0
     if attributes > names_max:
         return 0, TOO_MANY_ATTRIBUTES, 0
+    # `limit` is the end of this publication, and decides whether it is truncated. `end` is the end of the readable
+    # memory, up to which the helpers may load whole words.
     at = payload + start + header
     limit = payload + stop
     entry = entries
@@ -192,6 +194,7 @@ def _walk_one(
         if at + length > limit:
             return 0, TRUNCATED, 0
         if length > name_max:
+            # The position is cut to the limit, so that the error quotes only the start of the name.
             return 0, NAME_TOO_LONG, (at - payload) | name_max << 32
         if not is_utf8(at, length, end):
             return 0, NAME_NOT_UTF8, 0
@@ -202,6 +205,8 @@ def _walk_one(
             return 0, TRUNCATED, place
         lead = load8(at)
         at += 1
+        # The first byte gives the msgpack type. These defaults are right for a positive fixint (below 0x80), whose
+        # value is that byte. From 0xE0 on, it is a negative fixint.
         kind = WHOLE
         value = lead
         other = 0
@@ -211,12 +216,14 @@ def _walk_one(
             kind = NEGATIVE
             value = lead - 256
         elif lead == 0xCB:
+            # A float 64.
             if at + 8 > limit:
                 return 0, TRUNCATED, place
             kind = DOUBLE
             value = swap64(load64(at))
             at += 8
         elif 0xA0 <= lead <= 0xBF or 0xD9 <= lead <= 0xDB:
+            # A fixstr, or a str 8, 16 or 32.
             length, header = string_header(at - 1, limit)
             if length < 0:
                 return 0, TRUNCATED, place
@@ -238,12 +245,14 @@ def _walk_one(
             kind = BOOLEAN
             value = lead & 1
         elif lead == 0xCA:
+            # A float 32, which is widened to a double.
             if at + 4 > limit:
                 return 0, TRUNCATED, place
             kind = DOUBLE
             value = bits_of(float_from_bits32(swap32(load32(at))))
             at += 4
         elif 0xCC <= lead <= 0xD3:
+            # An integer of 1, 2, 4 or 8 bytes, which is unsigned up to 0xCF and signed from 0xD0 on.
             width = 1 << (lead & 3)
             if at + width > limit:
                 return 0, TRUNCATED, place
@@ -257,17 +266,20 @@ def _walk_one(
                 value = swap64(load64(at))
             at += width
             if lead >= 0xD0:
+                # Extend the sign. The kind follows the value, so that 5 is the same in a signed and an unsigned format.
                 shift = 64 - 8 * width
                 value = (value << shift) >> shift
                 if value < 0:
                     kind = NEGATIVE
         elif lead == 0xC1:
             return 0, VALUE_INVALID, place
+        # Maps and arrays. What remains after them is binary data and extension types.
         elif 0x80 <= lead <= 0x9F or lead >= 0xDC:
             return 0, VALUE_NESTED, place
         else:
             return 0, VALUE_BINARY, place
         if kind == DOUBLE:
+            # An exponent with all bits set is an infinity or NaN.
             if value & _FINITE == _FINITE:
                 return 0, VALUE_NOT_FINITE, place
             other = value

@@ -145,17 +145,21 @@ def _hull(drafts: Sequence[Draft]) -> Conjunction:
 
 
 def _attribute_hull(name: str, tests: list[Atoms]) -> Sequence[AnyAtom]:
+    # `tests` holds each conjunction's atoms on this attribute. The hulls are tried from the tightest to the loosest:
+    # the union of the listed values, one interval, a common prefix, and the atoms that all conjunctions imply.
     lists = [atoms[0].values for atoms in tests if type(atoms[0]) is OneOf and not atoms[0].negated]
     if len(lists) == len(tests):
         union = member(name, tuple(value for values in lists for value in values), negated=False)
         if len(union.values) <= DEFAULT_LIMITS.list_values and len(repr(union.values)) <= TEXT_BYTES_MAX * 3 // 4:
             return (union,)
+    # A single conjunction is its own hull, and only has to become smaller. Dropping an atom widens it.
     elif len(tests) == 1:
         return [atom for atom in tests[0] if len(repr(atom)) <= TEXT_BYTES_MAX // 2]
     ranges = [found for atoms in tests if (found := number_range(atoms))]
     if len(ranges) == len(tests):
         lows = [low for low, _ in ranges if low is not None]
         highs = [high for _, high in ranges if high is not None]
+        # One unbounded range leaves that side unbounded. The bounds are closed, which at worst adds the end points.
         low, high = min(lows) if len(lows) == len(tests) else None, max(highs) if len(highs) == len(tests) else None
         return () if low is None and high is None else (Interval(name, low, high, False, False),)
     prefix = _common_prefix([_prefix(atoms) for atoms in tests])

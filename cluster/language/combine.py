@@ -39,6 +39,8 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
     The result has at most one Kinds, Interval, StringInterval, OneOf and negated OneOf, in that order. Patterns follow,
     and then the circles and polygons that use this attribute as their latitude.
     """
+    # Every test is true only for values of its own types, even if it is negated: `x != 5` requires a number. So each
+    # atom narrows the mask, and an empty mask is a contradiction.
     mask = ANY_KIND
     interval: Interval | None = None
     strings: StringInterval | None = None
@@ -71,6 +73,8 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
         return None
     if mask == 0 or _contradict(patterns):
         return None
+    # With a list of allowed values, every other test can be decided for each value now. Only shapes remain, because
+    # they also depend on the longitude.
     if allowed:
         # Intersect sets first: comparing two long lists value by value would take quadratic time.
         common = set.intersection(*({_identity(value) for value in each.values} for each in allowed))
@@ -89,8 +93,10 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
             point = _point(bounds)
             if point is False:
                 return None
+            # An interval of one value is an equality. The recursion takes the branch above, and ends there.
             if point:
                 return combine(attribute, (OneOf(attribute, (bounds.low,)), *atoms))
+    # An excluded value is redundant if the other tests already rule it out.
     kept = _distinct(
         value
         for value in excluded
@@ -99,6 +105,8 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
         and (strings is None or value_holds(strings, value))
         and all(value_holds(pattern, value) for pattern in patterns)
     )
+    # There are only two booleans. Excluding both excludes the type, and excluding one is an equality with the other if
+    # no other type is possible.
     if mask & BOOL and True in (flags := [value for value in kept if isinstance(value, bool)]):
         if len(flags) == 2:
             mask &= ~BOOL

@@ -196,10 +196,13 @@ def _implies_position(known: Draft, atom: GeoAtom) -> bool:
     if latitudes is None or longitudes is None or atom.latitude == atom.longitude:
         return False
     corners = [(lat, lon) for lat, lon in product(latitudes, longitudes) if lat is not None and lon is not None]
+    # The position is a single point, so any shape can simply be evaluated there.
     if len(corners) == 4 and len(set(corners)) == 1:
         return holds(atom, dict(zip((atom.latitude, atom.longitude), corners[0], strict=True)))
     if type(atom) is not Near or atom.negated:
         return False
+    # From here on the atom is a circle, which must contain a known circle or the known box. The margin keeps rounding
+    # errors from giving a wrong "yes". Concentric circles need none, because only their radii are compared.
     centre, reach = (atom.centre_latitude, atom.centre_longitude), atom.metres - _MARGIN_METRES
     for one in atoms:
         if type(one) is Near and not one.negated and one.longitude == atom.longitude:

@@ -195,6 +195,8 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
         return Finding("is_kind" if is_kind else "is_other_kind", _held(node.attribute, attributes))
     if isinstance(node, GeoPredicate):
         return _place_finding(node, attributes)
+    # The predicate's constants give the types that it accepts, and "" stands for a string pattern. Once `_unknown` has
+    # ruled out other types, the comparisons below cannot raise.
     expected: tuple[Scalar, ...]
     if isinstance(node, Comparison):
         expected = (node.value,)
@@ -216,6 +218,7 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
     if isinstance(node, StringMatch):
         matches = evaluate(node, attributes) is True
         if not matches and node.operator not in ("like", "matches"):
+            # Look for look-alike characters in the part of the value that the operator compares.
             size = len(node.text)
             part = {"starts_with": value[:size], "ends_with": value[-size:]}.get(node.operator, value)
             found = _unlike(node.attribute, part, (node.text,)) + found
@@ -225,6 +228,8 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
             else f"not what {node.operator} asks for"
         )
         return Finding("matched" if matches else "not_matched", f"{found}: {words}")
+    # A comparison is treated as a range of one value. The finding says where the value is, whatever the operator asks
+    # for.
     low, high = (node.low, node.high) if isinstance(node, Range) else (node.value, node.value)
     found = _unlike(node.attribute, value, (low, high)) + found
     if value < low:

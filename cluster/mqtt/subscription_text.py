@@ -123,12 +123,15 @@ def read_subscription(
         if not rest:
             raise FilterError(f"{where}/FILTER/TOPICS has no topics (a / inside the filter is written %2F)")
         conditions.append(_filter_and_rule(_decoded(written), limits))
+        # The prefix is echoed as the client wrote it, not decoded, so that the client's own topic matching accepts it.
         echo, asked = f"{where}/{written}/", rest
     if behind_topics and (mark := _SUFFIX.search(asked)):
         topics, suffix = asked[: mark.start()], asked[mark.end() :]
         try:
             conditions.append(_behind_topics(suffix, limits))
         except FilterError as error:
+            # The text may be an ordinary topic that contains a `?`. The error stands if the text exceeded a limit,
+            # looks like a filter, or is not a valid topic filter either.
             if error.limit is not None or _LIKE_A_FILTER.search(suffix) or not _is_topic_filter(asked):
                 raise
             warning = f"treated as a plain topic, because the text after ? is not a filter: {error}"
@@ -136,9 +139,11 @@ def read_subscription(
             if not topics:
                 raise FilterError("a filter behind a ? needs topics before it; # are all")
             asked = topics
+    # For example `air/#?`. The check below would close the connection, whereas this refuses one subscription.
     elif behind_topics and "?" in asked and not _is_topic_filter(asked):
         raise FilterError("a filter is missing after the ?")
     check_topic_filter(asked)
+    # Each property is parsed within its own limits, so their total is bounded before any of them is parsed.
     values = [value for name, value in properties.user_property if name == WHERE_PROPERTY]
     longest = 2 * limits.text_bytes  # doubled, as the combined filter may fit once spaces are removed
     if len(values) > 1 and sum(map(len, values)) > longest:
