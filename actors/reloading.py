@@ -118,6 +118,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
     if read_yaml(path) is None:
         raise ConfigError(f"{path} is empty, perhaps because it is being saved; `{{}}` stands for the defaults")
     config = load_config(path)
+    # There are two comparisons. `former` against `written` shows what was edited in the file, and decides what needs a
+    # restart. `running` against `wanted` shows what differs from the cluster, and decides what is applied.
     if run.file is not None:
         former, written = run.file.fingerprints, _file_fingerprints(config, path)
     else:
@@ -140,6 +142,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
 
     def can_apply(key: str) -> bool:
         if is_certificate(key):
+            # A certificate can be replaced only on a port that has TLS before and after. If the MQTT listeners were
+            # edited, the same key may now mean another port.
             is_same_port = key in running and key in wanted and not (has_other_listeners and key.startswith("mqtt"))
             return is_same_port and not (has_uplink and key.startswith("client_port"))
         if key == PIPELINE_TABLES:  # adding or removing the whole section needs a restart

@@ -287,6 +287,7 @@ class Decider:
         period = excluded(self._periods, self._zone, clock_s)
         held = ""
         if period is not None and wanted:
+            # In an excluded period, only growth for an SLO goes ahead, with the growth that a ratio trigger ties to it.
             urgent = {layer: target for layer, target in wanted.items() if rank(layer) == 0}
             for floor in floors:
                 if floor.of in urgent and wanted.get(floor.layer, 0) > signals.sizes[floor.layer]:
@@ -301,6 +302,8 @@ class Decider:
             if headroom is not None:  # reserve capacity for the matchers that replace others
                 headroom -= min(grid.size, steps.size) - min(grid.kept_in(grid_of(scene.sizes)), steps.size)
         budget = self.policy.guards.disruption_budget
+        # The layers are listed by priority, so a shortage of capacity cuts the least urgent change first. Each cut is
+        # then recorded in its decision, for `explain`.
         targets, cut = affordable(budget, headroom, signals.sizes, wanted, floors, steps.grids)
         for layer, (word, reason) in cut.items():
             target = targets.get(layer, signals.sizes[layer])

@@ -128,6 +128,8 @@ def _type_errors(
         kind: The expected type, as described by `msgspec.inspect`.
         hint: The same type as a Python annotation.
     """
+    # msgspec checks a plain value, and also one that should be a section but is not. Only sections and their lists are
+    # walked here.
     if hint is not None and not (isinstance(value, dict | list) and _has_keys(kind)):
         try:
             document.convert(value, hint, path)
@@ -141,6 +143,7 @@ def _type_errors(
     if not isinstance(value, dict):
         return
     structs = [one for one in getattr(kind, "types", (kind,)) if isinstance(one, inspect.StructType)]
+    # The tag selects one type of a union, such as a trigger's. Without a valid tag, the other keys cannot be checked.
     if structs and structs[0].tag_field is not None:
         tag = structs[0].tag_field
         names = {str(one.tag): one for one in structs}

@@ -103,6 +103,8 @@ def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = 
     subscriber = facts["subscriber"]
     subscription = subscriber["subscription"]
     notification = subscriber["notification"]
+    # A record of the notification outranks `matches` and `permitted`, which describe the present and not the time of
+    # the publication.
     if notification is not None and subscription["number"] in notification["numbers"]:
         found = _on_its_way(subscriber, notification)
         if not matches or not permitted:
@@ -112,6 +114,8 @@ def verdict(facts: Document, matches: bool, sequence: int, *, permitted: bool = 
         return Verdict("not_matching", "the filter does not hold for it")
     if not permitted:
         return Verdict("not_permitted", f"the subscriber's user receives only {subscription['permission']}")
+    # The subscription should match, but has no record of this publication. The remaining checks look for a reason, and
+    # `not_seen` is left if none can be shown.
     taken_us = notification["taken_us"] if notification is not None else publisher.get("taken_us")
     asked_us = subscription["asked_us"]
     if taken_us is not None and asked_us is not None and taken_us < asked_us:

@@ -105,6 +105,7 @@ def check(
     counts = count(parsed, readings, sees_all=rule is not None)
     share = f" ({100 * counts.matching / counts.readings:.3g} %)" if counts.readings else ""
     click.echo(f"matches: {counts.matching:,} of {plural(counts.readings, 'reading')}{share}")
+    # The filter's misfits are shown only to explain why nothing matched. A rule's are shown in any case.
     fit = Fit(True, ()) if counts.matching else fit_of(parsed, counts.seen)
     for misfit in (fit if rule is None else fit_with_rule(fit, rule, counts.seen)).misfits:
         click.echo(str(misfit), err=True)

@@ -244,6 +244,7 @@ async def _subscribe(
                 # Write in a thread, so that the client still answers pings while stdout is blocked.
                 await asyncio.to_thread(_write, b"\n".join(lines) + b"\n")
                 if session:
+                    # Acknowledging after the write means that a crash can repeat a line, but cannot lose one.
                     await _acknowledge(notifications)
         finally:
             for task in filter(None, (explaining, following)):

@@ -172,6 +172,7 @@ def add(
             there = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
             raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {there}")
 
+    # A mistake is reported before the user is asked to confirm or to type a password.
     check(before, path)
     if not yes and (is_new or config.store.url is None):  # stored users are always in force
         _confirm(run(lambda _: open_connections(config)))

@@ -54,6 +54,7 @@ def read_user_table(path: Path, options: TableOptions, name_column: str | None) 
     # The first pass only finds the columns, so an ambiguous number must not fail it.
     columns = [one for one in CsvFile(path, dataclasses.replace(options, decimal=".")).form.columns if one is not None]
     fields, attributes = _meanings(path, [one.name for one in columns], name_column)
+    # A name or password such as `007` must not be read as a number, and an attribute cannot be a boolean.
     as_text = (one.name for one in columns if one.name in fields.values() or one.kind is ColumnKind.TRUTH)
     table = CsvFile(path, dataclasses.replace(options, text=(*options.text, *as_text)))
     rows: dict[str, UserRow] = {}
@@ -68,6 +69,7 @@ def read_user_table(path: Path, options: TableOptions, name_column: str | None) 
         except ValueError as error:
             errors.append(f"{path}: user {count} of the list, {str(cells.get(fields['name'], ''))[:64]!r}: {error}")
     if not errors:
+        # A last pass reads all cells as text, to find different cells that have become the same number.
         as_written = CsvFile(path, dataclasses.replace(options, text=tuple(one.name for one in columns)))
         errors += (f"{path}: {one}" for one in _merged_values(as_written, rows, fields["name"], attributes))
     notes = table.report.notes

@@ -111,6 +111,8 @@ class WebhookSender:
         """
         response = Response()
         try:
+            # The proxy makes the connection, so the pool never sees the receiver's address. Only a literal address can
+            # be checked here.
             if self._has_proxy:
                 with contextlib.suppress(ValueError):  # a host name
                     self._check(url.host or "")
@@ -119,11 +121,13 @@ class WebhookSender:
         except OSError as error:
             if not response.status:  # otherwise only the body is incomplete, and the status decides
                 cause = f"no response within {self._timeout_s:g} s" if isinstance(error, TimeoutError) else error
+                # If the server answers a probe, it is up, and this request may be what made it close the connection.
                 is_suspect = isinstance(error, UnansweredError) and await self._probe(url) not in (0, *UNAVAILABLE)
                 raise (SuspectError if is_suspect else DeliveryError)(f"{url.host}:{url.port}: {cause}") from error
         status, text = response.status, response.body
         if 200 <= status < 300 or status in self._accepted_statuses:
             return status
+        # The webhook's own lists of statuses override these guesses.
         if status not in self._refused_statuses:
             if status == DUPLICATE:
                 return status
@@ -137,6 +141,7 @@ class WebhookSender:
                         f"{url.host}:{url.port} responded with status {status} and an unknown page; "
                         f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
                     )
+        # A webhook's URL often contains its token, and an error page may quote the URL.
         secret = f"{url.raw_user or ''} {url.raw_password or ''} {url.raw_path_qs}"
         detail = without_url(text.decode(errors="replace").strip()[:400], secret)
         detail = "redirects are not followed" if 300 <= status < 400 else detail

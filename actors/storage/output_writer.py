@@ -308,6 +308,8 @@ class OutputWriter:
                 return
 
     def _seal_step(self, asked: bool, stopping: bool) -> None:
+        # The cuts are copied before the rotation. One that arrives later may cover rows in the new file, and has to
+        # wait for the next step.
         now_s, cuts = time.monotonic(), list(self._cuts)
         size = self._writer.open_bytes
         old = now_s - self._rotated_s >= self._config.commit_age_s
@@ -323,6 +325,7 @@ class OutputWriter:
         if full is not None:
             raise full
         self._full = self._full and not sealed
+        # Without a rotation, the rows of a cut may still be in the open file.
         for cut in cuts if due else ():
             self._emit(OutputCut(cut.token, self._ends(cut.slots)))
             with suppress(ValueError):

@@ -142,6 +142,8 @@ class Changes:
                 self._put(SESSIONS, write[:1], write.state)
             case Append():
                 session, first, last, entries = write
+                # The writes are read from last to first, so a later Discard is already known. A segment that it covers
+                # is never inserted.
                 is_settled = last <= self._settled.get(session, -1)
                 if not (is_settled or (first >= ASIDE and last <= self._settled_aside.get(session, -1))):
                     self._put(SEGMENTS, (session, last), first, entries)
@@ -150,6 +152,8 @@ class Changes:
                 settled[write.session] = max(write.upto, settled.get(write.session, -1))
             case SaveFold():
                 session, number, removed, records = write
+                # A SaveFold removes keys and then writes records. Its steps are reversed like the writes, so that the
+                # removal does not suppress the new records.
                 for key, part, record in reversed(records):
                     self._put(FOLD_RECORDS, (session, number, key, part), record)
                 for key in removed:

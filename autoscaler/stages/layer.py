@@ -173,10 +173,13 @@ class LayerMachine:
             if use is not None and (use.inside or use.share < use.low):
                 # Like the utilization trigger, keep the size while the forecast stays within the tolerance band.
                 reason = f"{reason}: not above {use.high:.0%} of the busiest {self._layer} even then"
+            # The capacity model sizes the layer if it has enough data. Otherwise, the utilisation is assumed to grow in
+            # proportion to the rate.
             elif sizing is not None:
                 wanted = max(wanted, float(sizing.best if sizing.size is None else sizing.size))
             elif busy is not None and rate > 0:
                 wanted = max(wanted, trace.size * busy * ahead / rate / utilization.target)
+            # Existing clients stay where they are, so more connection points help only those that connect later.
             if self._layer == CONNECTION_POINT and wanted > trace.wanted:
                 most, why = for_newcomers(self._policy, scene, ahead / rate if rate > 0 else 1.0)
                 if wanted > most:

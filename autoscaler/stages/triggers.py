@@ -260,6 +260,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     asked = busy * surge
     if surge > 1:
         busy = max(busy, scene.history.busiest_of_late(layer) or 0.0)
+        # A saturated layer's utilisation understates the demand, so the mean is scaled by the surge instead.
         asked = asked if busy >= OVERLOADED else busy
     reason = f"busiest {layer} {_percent(busy)}, target {_percent(target)}"
     use = busy_in(trigger, layer, policy, scene, busy)
@@ -271,6 +272,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
         if not use.low <= use.share <= use.high:
             reason = f"{reason} in the long run, {_percent(use.long_run)}"
         return _partial("utilization", float(size), size, reason, whole)
+    # From here on, the utilisation is the one that is expected once the other layers have their planned sizes.
     asked *= use.share / busy if busy else 1.0
     busy, high = use.share, use.high
     wanted = size * max(asked, busy) / target
@@ -281,6 +283,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     sizing = None if rate is None else scene.sizing(layer, rate, target, max(policy.max_replicas, size))
     if sizing is not None:
         reason = f"{reason}; model: {sizing.reason}"
+        # No size meets the target. Move to the one with the most capacity, but only in the measured direction.
         if sizing.size is None:
             wanted = float(max(size, sizing.best)) if busy > high else float(min(size, sizing.best))
         elif scene.overloaded(layer) is False:

@@ -135,6 +135,8 @@ def connect(
     """
     url = whole_url(url)
     hosts = parse_url(url)
+    # This names the password in the error that refuses to send it without TLS. It is chosen before the environment is
+    # read, so that the error can say where the password came from.
     secret = "the password" if password else f"the password in {PASSWORD_VARIABLE}"
     if certificate is None:
         user, password = from_environment(user, password)
@@ -159,6 +161,7 @@ def connect(
         return plain_ways(parse_url(partner), secret=secret if password else "")
 
     stays = burst is False or durable or connector is not None
+    # The certificate identifies the user only at the broker, which must therefore add the user name to the id.
     if client_id is None and certificate is not None and not durable:
         client_id = drawn_client_id(user or "", known_later=True)
     return Client(

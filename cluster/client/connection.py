@@ -209,6 +209,8 @@ class ClientConnection:
             connector = self._connectors[attempts % len(self._connectors)]
             attempts += 1
             began = loop.time()
+            # This returns only when the connection has ended. How it ended may name the next address: a referral, a
+            # redirect or a migration. Those are followed at once, and only then does the backoff apply.
             opened, self.trouble = await self._connection(connector)
             if self._referred is not None:
                 opened, self.trouble = await self._follow_referrals(connector)
@@ -236,6 +238,7 @@ class ClientConnection:
                 self._notices.lost(self.trouble, reconnect=self.reconnect)
             elif self.count and self._channel.is_open:
                 self._notices.not_connected(self.trouble)
+            # `reconnect` applies only after the first login. Until then, the attempts go on until the connect timeout.
             if self.count and not self.reconnect:
                 self._fail(ConnectionLostError(self.trouble))
                 return
@@ -430,9 +433,11 @@ class ClientConnection:
         if isinstance(outcome, Arrived):
             self._callbacks.arrived(outcome.inboxes)
         elif isinstance(outcome, Moving):
+            # A client that does not move is served until the connection point closes the connection.
             if self._former is None and not self._channel.closing and (self.reconnect or self._only_migrates):
                 self._part(link, outcome.addresses)
         elif isinstance(outcome, Restored):
+            # The new connection now has all subscriptions, so the old connection point may end the old session.
             if self._protocol.former is not None:
                 self._protocol.former.confirm()
                 self._write_former()

@@ -286,8 +286,11 @@ class SubscribingClient:
             raise ValueError(f"initial is {initial!r}, it must be 'none' or 'valid'")
         valid = initial == "valid"
         protocol = self._protocol
+        # A partner cluster has no retained readings, past readings or conditions of this one. The search for
+        # "condition" may match too often, which only keeps the client at its own cluster.
         if protocol.referral is not None and (valid or any("condition" in one or has_past(one) for one in filters)):
             self._channel.stay_home()
+        # A broker that does not report interest has no passive subscriptions, and wakes no source anyway.
         if not wakes and (protocol.welcome is None or protocol.welcome.interest):
             policy += PASSIVE
         if len(filters) > 1:
@@ -305,6 +308,8 @@ class SubscribingClient:
         self._streams[stream._inbox] = stream
         opened: list[Request] = []
         numbers: list[int] = []
+        # A subscription of an earlier program is resumed if it has the same policy and, apart from its start in the
+        # past, the same filter.
         left_behind = {(without_start(filter), kept): number for number, (filter, kept) in protocol.left_behind.items()}
         taken_up: list[int] = []
         try:
@@ -339,9 +344,11 @@ class SubscribingClient:
             stream._watch_lifetime()
             if self._closes_held:
                 self._schedule_held_check()
+            # The resumed subscription had already failed before it had a stream, so the failure is reported now.
             if taken_up and stream._inbox.failure is not None:
                 self._arrived([stream._inbox])
         except BaseException:
+            # A group opens whole or not at all, so an error or a cancellation closes all of its subscriptions.
             stream._numbers = tuple(numbers)
             stream._unsubscribe()
             raise

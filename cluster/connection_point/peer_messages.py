@@ -128,6 +128,8 @@ class PeerMessages:
             case Deliver():
                 parts.notification_intake.deliver(peer.slot, message)
             case Acknowledge():
+                # A confirmation that dates from before the last recovery is ignored, here and for Changed. The recovery
+                # has resent the publication or the change, which is confirmed again.
                 if message.since >= view_changes.recovered:
                     parts.publication_intake.acknowledge(message)
             case Changed(numbers, since):
@@ -203,6 +205,7 @@ class PeerMessages:
                 parts.availability.serve()
                 self._forwarded.serve()
             case SessionTaken(client, same_instance):
+                # Session numbers are reused, so the whole key is compared below. The session may have ended meanwhile.
                 session = self._table.sessions.get(client & SESSION_MASK)
                 # A moving client briefly has two sessions, and closes the old one itself.
                 moves = parts.client_departure.moving is not None and same_instance

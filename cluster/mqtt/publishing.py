@@ -151,6 +151,8 @@ class MqttPublishing:
         qos = packet.qos
         if self._repeating is not None:
             return False
+        # Until PUBREL, a packet with this id is a duplicate. It gets PUBREC again if the first one was sent. Otherwise,
+        # the pending PUBREC answers both.
         if qos == 2 and packet.packet_id in self._to_be_released:
             if self._to_be_released[packet.packet_id]:
                 self._link.write(PubrecPacket(packet.packet_id))
@@ -158,6 +160,7 @@ class MqttPublishing:
         if packet.topic[0] == "$" and is_reserved(packet.topic):
             self._refuse(packet, _RESERVED, _REFUSED)
             return True
+        # The packet has waited for credit. Reuse the publication instead of decoding the payload again.
         if self._packed is not None and self._packed[0] is packet:
             data, self._packed = self._packed[1], None
         count = 1
@@ -168,6 +171,7 @@ class MqttPublishing:
                 self._refuse(packet, error.reason, (Reason.QUOTA_EXCEEDED, error.reason))
                 return True
             count = reading_count(data) if is_split(data) else 1
+        # A message from an earlier connection keeps its sequence number, so that the cluster can deduplicate it.
         if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
             if count > earlier.readings:  # the further readings would take the next message's sequence numbers
                 self._log("retransmission not split", packet.topic, "it was accepted under an earlier payload rule")
@@ -185,11 +189,14 @@ class MqttPublishing:
             self.receipts.await_acknowledgement(packet)
         valid_ms, keys, clearing = 0, _NO_KEYS, 0
         if packet.retain:
+            # An empty retained message has no validity, and deletes the topic's retained message. It is still delivered
+            # to the current subscribers.
             valid_ms, key = _validity(packet)
             keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key, packet.topic, sequence))
         level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
         self._link.to_broker.append(Publish(sequence, level, _pack_length(size), data, valid_ms, 0, keys))
         if count > 1:
+            # `_sizes` and `_topics` have an item for each sequence number. A split message fills only its last.
             sequence += count - 1
             self._sizes += [0] * (count - 1)
             self._topics += [""] * (count - 1)

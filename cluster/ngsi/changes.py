@@ -53,11 +53,13 @@ def apply(entity: Entity, update: Update, now_us: int) -> tuple[Change | None, l
     old, action = entity.attributes, update.action
     if action == "delete" and not update.attributes:
         return Change(entity, "entityDelete"), []
+    # `replace` starts from nothing, so each old attribute that the update omits counts as deleted.
     attributes = {} if action == "replace" else dict(old)
     actions = {name: "delete" for name in old if name not in update.attributes} if action == "replace" else {}
     changed, metadata_changed, skipped = list(actions), [], []
     for name, given in update.attributes.items():
         before = old.get(name)
+        # `update` and `delete` need the attribute to exist, and `appendStrict` needs it not to.
         if action in (("update", "delete") if before is None else ("appendStrict",)):
             skipped.append(name)
         elif action == "delete":
@@ -77,6 +79,7 @@ def apply(entity: Entity, update: Update, now_us: int) -> tuple[Change | None, l
             elif not same(msgspec.to_builtins(metadata), msgspec.to_builtins(before.metadata)):
                 metadata_changed.append(name)
             else:
+                # An update that changes nothing keeps the attribute's time of modification.
                 attributes[name] = before
                 continue
             attributes[name] = Attribute(given.type, given.value, metadata, before.created_us, now_us)
@@ -86,6 +89,7 @@ def apply(entity: Entity, update: Update, now_us: int) -> tuple[Change | None, l
     if changed or metadata_changed or not entity.created_us:
         alteration = "entityChange" if entity.created_us else "entityCreate"
         entity = replace(entity, attributes=attributes, created_us=entity.created_us or now_us, modified_us=now_us)
+    # This checks the result, because the second location may be one that the entity already had.
     if len(entity.locations) > 1:
         raise NgsiError(
             f"entity {entity.id} would have several locations; give the others the metadata ignoreType: true",

@@ -103,6 +103,7 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
     entity = change.entity
     values = {"id": entity.id, "type": entity.type, "service": entity.service, "servicePath": entity.path}
     values |= {name: one.value for name, one in entity.attributes.items() if one.value is not None}
+    # A template can repeat a large attribute many times, so all its macros share one budget.
     space = most = max(INSERTED_CHARACTERS, 2 * len(msgspec.json.encode(entity)))
 
     def inserted(name: str, absent: str | None) -> str:
@@ -120,6 +121,7 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
 
     def json_value(template: str) -> Any:
         text = filled(template, absent=None)  # also counts the value of a whole macro
+        # A string that is exactly one macro becomes the value with its JSON type, such as a number.
         return values.get(whole[1]) if (whole := _MACRO.fullmatch(template)) else text
 
     url = filled(custom.url, lambda text: quote(text, safe=":"))
@@ -133,6 +135,7 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
     headers, body = dict(plain.headers), plain.body
     if custom.json is not None:
         body = msgspec.json.encode(_map_strings(custom.json, json_value))
+    # A payload of null asks for no body. An absent or empty one keeps the standard notification.
     elif custom.payload is None:
         headers["Content-Type"], body = "", b""
     elif custom.payload is not msgspec.UNSET and custom.payload:
@@ -141,6 +144,7 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
             filled(custom.payload, decode=unquote, absent=None).encode(),
         )
     for name, template in custom.headers.items():
+        # Only printable ASCII is left unescaped, so a value cannot add a line to the headers.
         headers[name.title()] = re.sub("[^ -~]+", lambda found: quote(found[0]), filled(template, decode=unquote))
     return Request(custom.method or "POST", url, headers, body)
 

@@ -350,6 +350,7 @@ class SlotWriter:
     def _seal(self, closed: _Closed, yield_gil: Callable[[], None]) -> None:
         found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
         stop = max(closed.next, found.next)
+        # An attempt that was ended by a crash or a full disk may have sealed some of the rows already.
         rows = [one for one in found.rows if one.offset >= self.log.manifest.next]
         lost: list[Lost] = []
         if found.damaged or found.first > self.log.manifest.next:
@@ -357,6 +358,8 @@ class SlotWriter:
         if rows or lost or stop > self.log.manifest.next:
             with self._mutex:
                 names = {**self._inherited, **self._names}
+            # A file without usable rows still needs one empty chunk, which advances the log and records the lost
+            # offsets.
             chunks = list(_chunks(rows)) or [[]]
             ends = [*(chunk[0].offset for chunk in chunks[1:]), max(stop, self.log.manifest.next)]
             for chunk, end in zip(chunks, ends, strict=True):
@@ -367,6 +370,7 @@ class SlotWriter:
                     self.sealed_segments += 1
                     self.sealed_bytes += segment.bytes
             self.log.publish()
+        # The watermarks must be durable before the file is deleted, because it is their only other record.
         if not closed.is_marked:
             self._save_marks(found, closed.finished)
         if found.damaged:
@@ -382,6 +386,7 @@ class SlotWriter:
         with self._mutex:
             for client in closed.ended:
                 self._names.pop(client, None)
+            # The previous writer's client names and files are needed until the last of its write-ahead files is sealed.
             has_recovered = len(self._closed) > 1 and self._closed[1].is_recovered
             if not has_recovered:
                 self._inherited = {}

@@ -258,6 +258,8 @@ class Tidying:
         for segments in by_day.values():
             group: list[Segment] = []
             size = _Size(0, 0, 0)
+            # `group` collects adjacent small segments. It ends at a segment that is not small, at one that would make
+            # it too large or span too long a time, and at the None that marks the end of the day.
             ahead: list[Segment | None] = [*segments, None]
             for one in ahead:
                 small = one is not None and one.path not in self.left and _Size.of(one).is_small(settings)
@@ -265,6 +267,7 @@ class Tidying:
                     size.bytes + one.bytes > settings.to_bytes
                     or (bool(group) and one.time_last_us - group[0].time_first_us > span_us)
                 )
+                # A short group is left to grow, or the same rows would be rewritten for each new segment.
                 if (not small or full) and len(group) >= 2 and (len(group) >= count or not size.is_small(settings)):
                     return group
                 if one is None or not small or full:
@@ -272,6 +275,7 @@ class Tidying:
                 if one is not None and small:
                     group.append(one)
                     size = _Size(size.bytes + one.bytes, size.memory + one.memory, size.rows + one.rows)
+                    # The merged segment will not be small, so it is never merged again, and there is no reason to wait.
                     if len(group) >= 2 and not size.is_small(settings):
                         return group
         return []

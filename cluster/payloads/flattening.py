@@ -114,11 +114,14 @@ class Collector:
                 and (len(name) <= NAME_BYTES if name.isascii() else _fits(name, NAME_BYTES))
             ):
                 found[name] = value
+            # The value is not added. The remaining branches only determine the reason that is reported.
             elif name in found or name == "topic" or name < "\1":
                 self.skip(name, "under a name that is taken or reserved")
             elif self.cut > _CUTS_EXAMINED and len(found) >= capacity and self.copies is None:
+                # Counting the rest also exhausts `members`, which ends the loop. A traced read needs every name.
                 self.skip(prefix, count=1 + sum(1 for _ in members))
             else:
+                # A string that is merely too long is reported as exceeding a limit, not as broken.
                 is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)
                 self.skip(name, _NO_SPACE if is_sound else "broken or binary")
 

@@ -382,6 +382,7 @@ class PayloadReader:
             try:
                 lines = json_lines(payload) if meaning.format in (AUTO, "json") else None
                 groups = parts_of(lines or self._decode(message, splits=True)[0], meaning.root)
+                # The payload was decoded. This reason is returned only if no reading turns out to have a value.
                 problem = NO_ROOT if meaning.root else NO_VALUES
             except TooLargeError:
                 raise
@@ -390,6 +391,7 @@ class PayloadReader:
         collectors: list[Collector] = []
         lost = Collector(capacity, self.string_bytes, traces=traces)  # counts what belongs to no reading
         shared, envelope, size_bytes = lost, None, 0
+        # A group is a list of readings, and the envelope that surrounds them in the payload.
         for envelope, readings, skipped, copies in groups:
             if skipped and is_sparkplug_topic(message.topic):
                 problem = UNKNOWN_ALIASES
@@ -410,6 +412,7 @@ class PayloadReader:
                     lost.take_skips(collector)
                     lost.skip("", "empty readings", int(not collector.skipped and len(readings) > 1))
                     continue
+                # Each reading inherits the envelope's values, but its own take precedence.
                 if shared.found:
                     collector.add_members(one for one in shared.found.items() if one[0] not in collector.found)
                 if collector.lists:
@@ -418,12 +421,15 @@ class PayloadReader:
                     collector.copies += (*copies, *(shared.copies or ()))
                 if not meaning.is_plain:
                     self._add_configured(collector, message, envelope, reading)
+                    # A payload rule can add values to every reading, so the size is checked as it grows.
                     check_readings(0, size_bytes := size_bytes + encoded_bytes(collector.found))
                 collectors.append(collector)
         check_readings(0, size_bytes + len(collectors) * len(message.topic))
         if collectors:
+            # Skipped values that belong to no reading are reported once, with the first.
             collectors[0].take_skips(lost)
             return collectors, ""
+        # A message without readings is still published, with the values of its envelope and of its payload rule.
         lost.found = shared.found
         if payload and not meaning.is_plain:
             self._add_configured(lost, message, envelope)

@@ -167,6 +167,8 @@ def _separator(text: str, options: TableOptions) -> tuple[str, str, int]:
         return text[declared.end() :], options.separator or declared[1], 1
     if options.separator is not None:
         return text, options.separator, 0
+    # For each separator that gives several columns: the share of rows that have the most common width, that width, and
+    # the first such row.
     fits: dict[str, tuple[float, int, list[str]]] = {}
     for separator in SEPARATORS:
         rows = [row for _, row in _rows(text, separator, HEAD_ROWS) if any(map(str.strip, row))]
@@ -183,6 +185,8 @@ def _separator(text: str, options: TableOptions) -> tuple[str, str, int]:
                 return text, " ", 0
         return text, ",", 0
     best = max(fits, key=lambda separator: fits[separator][0])
+    # With decimal commas, the comma also gives rows of equal width. Another separator wins if it fits about as well and
+    # occurs in the first of those rows.
     if best == ",":
         share, _, names = fits[","]
         for other, (fit, _, _) in fits.items():
@@ -222,6 +226,7 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
     widths = Counter(_width(row) for _, row in head if _width(row))
     if not widths:
         raise ReadingsError(f"{source}: empty; the first row of a CSV file names the attributes")
+    # Titles and notes are narrower than the table, so only rows of the usual width can be the header or data.
     usual = max(widths, key=lambda width: (widths[width], width))
     full = [place for place, (_, row) in enumerate(head) if _width(row) >= usual or len(row) == usual]
     numeric, digits = _numeric(head, full), _numeric(head, full, r".*\d.*")
@@ -230,6 +235,8 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
     if not above and first < len(head):
         place = _without_names(head, first, source)
         return place, place + 1
+    # Several full rows may precede the data. The first that names every column is preferred, and a row that starts with
+    # `#` is taken only if no other row looks like a header.
     wordy = [place for place in above if _is_names(head[place][1], usual)]
     unmarked = [place for place in above if not head[place][1][0].startswith("#")]
     nearly = [place for place in unmarked if _is_names(head[place][1], usual - 1)]  # one column may be unnamed
@@ -332,12 +339,15 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
     found: list[str | None] = []
     places: dict[str, int] = {}
     for index, raw in enumerate(names):
+        # A spreadsheet's header cell can have several lines.
         name = " ".join(raw.split()) if "\n" in raw or "\r" in raw else raw.strip()
+        # Some programs write the header as a comment.
         if not index and name.startswith("#"):
             name = name.lstrip("# ") or name
         if not name:
             cells = [row[index].strip() for _, row in data if index < len(row)]
             counted = not index and cells and all(cell.isdecimal() for cell in cells)  # a data frame's index column
+            # An unnamed column is dropped only if that loses no data, as after a trailing separator.
             if (any(cells) and not counted) or (not data and index < _width(names)):
                 raise ReadingsError(f"{source}: column {index + 1} has no name in the first row")
             found.append(None)
@@ -367,6 +377,8 @@ def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None])
     for rows, lines, *_, is_summary in form.batches(blocks_of(text), skipped):
         if not rows or is_summary:
             continue
+        # A batch of full data rows is used as it is. Blank lines need only a cheap filter. Any other batch is checked
+        # row by row, which leaves out the header, its repetitions, and rows of the wrong width.
         widths = set(map(len, rows))
         if widths == {0, width} and lines[0] > after:
             full = [(line, row) for line, row in zip(lines, rows, strict=True) if row]
@@ -452,6 +464,8 @@ def _decimal(
     Raises:
         ReadingsError: The column is ambiguous.
     """
+    # A cell such as `1,234` or `1.234` is in doubt, because its mark may separate decimals or thousands. The column's
+    # own cells decide first, then the option, and then the other columns.
     doubts = [shape for shape in ("comma_or_thousands", "point_or_thousands") if shape in evidence.counts]
     if len(own) == 1 or (own and not doubts):
         return own
@@ -460,6 +474,7 @@ def _decimal(
     if not doubts:
         return everywhere.copy().pop() if len(everywhere) == 1 else "."
     if not own and len(doubts) == 1:
+        # `1.234` is a decimal unless something in the file suggests decimal commas.
         plain = everywhere == {"."} or (not everywhere and not (semicolons and "whole" in evidence.counts))
         if doubts == ["point_or_thousands"] and plain:
             return "."

@@ -93,15 +93,20 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
         readings += 1
         value = publication.get(attribute)
         if value is None:
+            # These are kept for the error message, which suggests another attribute if this one never has a time.
             if doubt is None and len(others) < 64:
                 others.update(publication)
             continue
         if isinstance(value, str) and order is None:
             match = DATE.fullmatch(value.strip())
             if match is not None and len(match[1]) < 4:
+                # A number above 12 cannot be the month. Dots imply that the day is first, and am or pm that the month
+                # is.
                 day_first = day_first or int(match[1]) > 12 or match[2] == "."
                 month_first = month_first or int(match[3]) > 12 or bool(match[8])
                 if doubt is None:
+                    # A later date may settle the order, and the readings are scanned only once. So both orders are
+                    # followed from here on.
                     doubt = value
                     found = [Times(attribute, each) for each in ORDERS]
         for one in found:

@@ -75,17 +75,20 @@ class _Sorter:
 
     def sort(self, batch: RowBatch) -> Iterator[RowBatch]:
         rows, lines = batch.rows, batch.lines
+        # One search over all first cells lets the usual batch, which has no label, skip the loop.
         starts = "\n".join([row[0] or label_of(row) for row in rows if row])
         begin = 0
         for at, row in enumerate(rows) if self._held or _LABEL.search(starts) else ():
             if lines[at] <= self._after_line or not (filled := sum(map(bool, map(str.strip, row)))):
                 continue
+            # A line of text below a candidate, such as the source of the data, is no reading, and is held with it.
             is_footnote = filled == 1 and len(row) != 1 and bool(self._held) and not _AMOUNT.match(label_of(row))
             if len(self._held) < HELD_MAX and (is_footnote or self._is_candidate(row)):
                 yield RowBatch(rows[begin:at], lines[begin:at])
                 self._held.append((lines[at], row))
                 begin = at + 1
             elif filled > 1 or len(row) > 1:
+                # A reading follows, so the held rows were not the end of the table.
                 yield from self._release(is_end=False)
                 self._previous = row
         if not self._held and rows and lines[-1] > self._after_line:

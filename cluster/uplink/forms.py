@@ -121,13 +121,17 @@ class Route:
         return tuple(one for one in conjunctions if one is not None) or None
 
     def _conjunction_before(self, conjunction: Conjunction) -> Conjunction | None:
+        # Dropping an atom only widens the filter, so any atom that cannot be translated is dropped. None means that no
+        # reading with this uplink's prefix can match.
         atoms: list[AnyAtom] = []
         for atom in conjunction:
             names = (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
+            # These attributes are added on the way out, so the local reading does not have their values yet.
             if any(name.startswith(STAMPED) for name in names):
                 continue
             if not (self.prefix or self.removed_prefix) or TOPIC not in names:
                 atoms.append(atom)
+            # The outgoing topic does not show whether the local one had the removed prefix.
             elif self.removed_prefix:
                 continue
             elif isinstance(atom, OneOf) and not atom.negated:
@@ -137,6 +141,7 @@ class Route:
                 local = (one.removeprefix(self.prefix) if type(one) is str else one for one in values)
                 atoms.append(OneOf(TOPIC, tuple(local)))
             elif isinstance(atom, Pattern) and atom.operator == "starts_with" and not atom.negated:
+                # The prefix alone satisfies the test, so it holds for every local topic.
                 if self.prefix.startswith(atom.text):
                     continue
                 if not atom.text.startswith(self.prefix):

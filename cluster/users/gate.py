@@ -199,12 +199,14 @@ class Gate:
         self._per_client.clear()
         self._tokens, self._tokens_failure = _token_validator(document)
         self._terms = {source: _terms_digest(document, source) for source in ("tokens", "hook", "certificates")}
+        # A secret that was wrong may be right in the new file.
         self._known_wrong.clear()
         if former.hook != document.hook:
             self._answers.clear()
         roles = former.roles.keys() | document.roles.keys()
         edited = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
         listed = {name: (user.attributes, user.identity) for name, user in document.users.items()}
+        # A cached permission stays valid unless its role, or its user's attributes or identity, have changed.
         self._permissions = {
             key: one
             for key, one in self._permissions.items()
@@ -213,6 +215,7 @@ class Gate:
         if was_open != self.is_open:
             return {"", *former.users, *document.users}
         after = self._rights()
+        # Credentials are not compared, because a new secret changes no permission. Those users are in `edited`.
         return {name for name in before | after if before.get(name) != after.get(name) or after[name].role in edited}
 
     def _rights(self) -> dict[str, User]:
@@ -312,8 +315,10 @@ class Gate:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
         if request.user == INTERNAL_USER and self.internal_secret and self.internal_secret.matches(request.password):
             return self._admitted(INTERNAL_USER, request)
+        # On such a listener only the certificate identifies the client, whatever name and password it sends.
         if request.listener in self.identity_listeners:
             return self._by_certificate(replace(request, user="", password=""), now_ms)
+        # A JWT has three parts, and its first is a JSON object in base64, which begins with "eyJ".
         if self.takes_tokens and request.password.startswith("eyJ") and request.password.count(".") == 2:
             return self._by_token(request, now_ms)
         if (anonymous := self._anonymous_user(request)) is not None:
@@ -321,6 +326,8 @@ class Gate:
         user = self._document.users.get(request.user)
         if not request.password and (request.certificate_name or user is None or not _may_be_empty(user, now_ms)):
             return self._by_certificate(request, now_ms)
+        # From here on a password is being tried. The limit is checked before the user is, so that it reveals nothing
+        # about which users exist.
         if not self._failures.may_try(request.user, request.address, now_ms):
             return _wrong("too many failed logins from its address")
         if user is None:
@@ -333,6 +340,8 @@ class Gate:
             # A repeated secret is not a new guess. Counting it would let a stale device lock out others at its address.
             return _wrong("the same wrong secret as before")
         secrets = _secrets(user, now_ms)
+        # Generated secrets have a fast hash, and are checked here. A chosen password is left to the caller's slow
+        # check, unless it has passed that check before.
         for secret in secrets:
             if not secret.is_slow and secret.matches(request.password):
                 return self._admitted(request.user, request, proof=secret.digest)

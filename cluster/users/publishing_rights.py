@@ -245,6 +245,7 @@ class PublishingRights:
         paths = (
             names if mapping is None else {*names, *(one for name in names for one in mapping.sources.get(name, ()))}
         )
+        # If the role changes the topic, the payload may be read by the rule of either topic. Both readings count.
         roots = {one.root for one in topics.values()}
         formats = {one.format for one in topics.values()}
         stated = stated_values(payload, roots, paths, formats)

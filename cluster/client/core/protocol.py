@@ -314,6 +314,8 @@ class ClientProtocol:
             self._greet(frame, outcomes)
             return
         if isinstance(frame, Notify):
+            # During a migration, the old connection may still deliver earlier notifications. Those of the new one are
+            # buffered until it has closed, but already count against the receive window.
             if self.former is not None:
                 self.delivery.hold(len(frame.run) // 4)
                 self.former.hold(frame)
@@ -336,10 +338,12 @@ class ClientProtocol:
         elif isinstance(frame, Acknowledged):
             outcomes.extend(self.publishing.acknowledge(frame))
         elif isinstance(frame, Ping):
+            # A client that is leaving sends nothing after its Goodbye.
             if self.state == "open":
                 self._output.append(_PONG)
         elif isinstance(frame, Done | Refused | FitChecked | Defined | SourcesListed):
             request = self.requests.answer(frame)
+            # The subscription has been closed or refused, so its number no longer leads to an inbox.
             if not self.requests.knows(request.number):
                 self.delivery.forget(request.number)
             if isinstance(frame, Done) and frame.warning:

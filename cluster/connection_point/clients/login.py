@@ -177,11 +177,14 @@ class Login:
         """Attach a new or resumed session to the connection. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         older = self._table.by_client_id.get(hello.client_id)
+        # The older connection's queued packets are handled first. The login is then tried again.
         if older is not None and connection.is_mqtt and self._takeovers.must_wait(connection, older):
             self._takeovers.after_packets(older, partial(self._enter_later, connection, hello))
             return
         if older is not None and older.instance != hello.instance and self._may_be_overtaken(connection, older):
             raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
+        # Every check that can refuse the login precedes the takeover, so that a refused client does not disconnect the
+        # older one.
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
         creates_session = hello.durable and self._resident_sessions.find(hello.client_id) is None
@@ -217,6 +220,8 @@ class Login:
             self._users[connection.counted] += 1
         self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
+        # Only a plain SDK session is welcomed at once. A durable one waits for the disk, and an MQTT client for the
+        # will of its older connection.
         if session.durable is None and not connection.is_mqtt:
             self._sessions.welcome(session, False, [])
         self._out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))

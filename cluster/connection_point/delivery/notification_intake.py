@@ -174,6 +174,7 @@ class NotificationIntake:
             chunk = session.context_filters.admitted(chunk)  # this can add matches, so it runs before `addressed`
         if (is_addressed or (session.folds and takes_results_only(session))) and len(chunk):
             chunk = addressed(session, chunk)
+        # This comes last, because it records what has arrived live, which must include only what the client receives.
         if subscriptions.initials and len(chunk):
             chunk = admitted(chunk, subscriptions.initials)
         return chunk

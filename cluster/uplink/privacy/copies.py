@@ -89,11 +89,13 @@ class Account:
         report = self._report
         self.is_blind = CUT in raw if report is None or self._is_written else report.is_blind
         self.seen: dict[str, Any] = meaning.attributes | raw
+        # A value that did not become an attribute is still in the payload, so the privacy rules must see its name.
         if report is not None and (report.skipped or CUT in raw):
             self.seen = dict.fromkeys(name for name, _ in report.skips if name) | report.attributes | self.seen
         names = "".join(self.seen)  # one search shows that the usual, flat reading needs none of the following
         self._is_nested = "." in names
         self._aliases = list(_aliases(self.seen)) if "value" in names or "device" in names else []
+        # A rule that names `m.t` must also find the value that the payload calls `m.0.value`.
         for name, alias in self._aliases:
             if alias not in self.seen and is_named_by_data(name):
                 self.seen[alias] = number_if_obvious(self.seen[name])
@@ -136,8 +138,11 @@ class Account:
             return set()
         shared = report.shared if report else {}
         found = {one for name in names for one in shared.get(name, ()) if one in seen} if shared else set()
+        # The report covers every attribute, so it lists all copies. Comparing values would only add chance matches.
         if report and not self._is_written and self._knows_rules and self._raw.keys() <= report.attributes.keys():
             return found
+        # `made` collects the names that a reader or a payload rule may have created. Equal values are evidence only for
+        # such a name.
         made = set()
         if report is not None:
             made = set(map(_last, self._raw)) - set(map(_last, report.attributes))
@@ -149,6 +154,7 @@ class Account:
         def may_be_copy(name: str, of: str) -> bool:
             return _last(name) in made or of.endswith(f".{name}") or of in sources.get(name, ())
 
+        # A copy may have been converted, as from text to a number, so each private value is looked up in all its forms.
         private: dict[Any, list[str]] = {}
         for name in names:
             for spelling in _spellings(seen.get(name)):

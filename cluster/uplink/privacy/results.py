@@ -133,8 +133,12 @@ def refusal_of(name: str, definitions: Mapping[str, Definition], hiding: Hiding)
     is_report = any(query_of(definitions[source]).show for source in sources)
     for source in sources:
         definition, query = definitions[source], query_of(definitions[source])
+        # Only a condition that consumes readings needs to exclude `never`. One that consumes results is covered by the
+        # check of its sources.
         if hiding.never is not None and not definition.of:
             allowed, first = Not(hiding.never), hiding.first_never
+            # The conditions skip nested and skipped values by the `never` that the broker started with. A report cannot
+            # be checked afterwards, so that filter must cover the present one too.
             is_unchecked = is_report and not (first and _excludes(text_of(Not(parse(first).tree)), allowed))
             if is_unchecked or not _excludes(definition.filter, allowed):
                 return f"{source!r} reads what `never` withholds; a restart excludes that, unless nothing else is left"
@@ -149,6 +153,8 @@ def refusal_of(name: str, definitions: Mapping[str, Definition], hiding: Hiding)
             )
         has_topic = TOPIC in keys and len(sources) == 1  # so each report has the topic that names its `value`
         for attribute in (*keys, *value_needs(query)):
+            # A name such as `value` stands for something else in each topic. The rules are applied to all paths that
+            # the condition's filter admits. If those are unknown, any hidden value may be among them.
             is_vague = is_report and (is_named_by_data(attribute) or attribute in hiding.values)
             paths = (
                 _paths(attribute, definition) if is_vague and not (has_topic and attribute == "value") else [attribute]
@@ -160,6 +166,7 @@ def refusal_of(name: str, definitions: Mapping[str, Definition], hiding: Hiding)
                 )
             if any(map(hiding.is_removed, paths or ())):
                 return f"{source!r} uses {attribute}, which `without` or `set` hides"
+            # A coarsened attribute may be tested, but its exact value must not be repeated in the result.
             if attribute in reported and any(one in hiding.coarsened or one in hiding.copies for one in paths or ()):
                 return f"{source!r} reports {attribute} in `per` or `show` more precisely than `coarsen` allows"
     return ""

@@ -189,12 +189,15 @@ class Privacy:
         coarsened = account.named(is_coarsened, computed.used) if self._coarseners else set()
         if removed & computed.used or coarsened & computed.reported:
             return Withheld("derived")
+        # `secret` has the names whose exact values must not leave: those that the rules name, and their copies.
         secret = (removed | coarsened) & account.seen.keys()
         secret |= account.copies(secret) - computed.names
         try:
             attributes, masked = self._changed_attributes(raw, account.seen, secret, computed)
         except UndecidedError:
             return Withheld("coarsen")
+        # A boolean or a small number may equal a hidden one by chance or be its copy. That cannot be decided, so the
+        # reading stays on the site.
         if account.may_copy_any:
             hidden = (account.seen[name] for name in secret if attributes.get(name) != account.seen[name])
             others = attributes.keys() - secret - computed.names - self.settings.set.keys() - {TOPIC}
@@ -203,19 +206,24 @@ class Privacy:
         # A private value may also be in the part of a payload that has given no attributes.
         is_changed = not raw.items() <= attributes.items() or not secret <= raw.keys()
         is_changed |= account.is_blind and self._hides_values
+        # A short payload in a line format is also an attribute, whose text still contains the original values.
         if is_changed and type(topic) is str and is_lines(whole := raw.get(meaning.value)):
             attributes = {name: one for name, one in attributes.items() if one != whole}
         is_checked = self._has_rules and (is_changed or self.settings.raw == NONE or not evaluate(self._raw, raw))
         if is_checked:
+            # JSON inside a string is removed, because no rule has seen its members.
             attributes = {
                 name: one for name, one in attributes.items() if type(one) is not str or not is_json_document(one)
             } | self.settings.set
+        # The payload leaves only with a topic, and only in a form that reveals no more than the attributes do.
         if content is not None and TOPIC not in attributes:
             content = None
         elif content is not None and is_checked:
             own = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
             if (content := checked_content(content, own, attributes, meaning.value)) is None:
                 return Withheld("payload")
+        # The replacing key may contain a private value. A key that is the topic follows the masked topic. Another key
+        # is hashed, which still lets a later reading replace this one.
         if type(topic) is str and type(attributes.get(TOPIC)) is str and reading.key == retained_key(topic):
             reading.key = retained_key(attributes[TOPIC])
         elif reading.key and self._hides_values and not computed.names:
@@ -225,6 +233,7 @@ class Privacy:
         reading.attributes, reading.content = attributes, content
         if not self._interval_s:
             return Leaves(reading)
+        # The reading is held until its interval ends, or its time of arrival would reveal the exact time.
         interval_us = self._interval_s * 1_000_000
         reading.time_us -= reading.time_us % interval_us
         return Leaves(reading, reading.time_us + interval_us)
@@ -240,6 +249,7 @@ class Privacy:
         if not secret and self._only is None:
             return {**raw, **self.settings.set}, _NO_MASK
         paths = paths_of(raw)
+        # A secret attribute is kept only if a coarsener is about to replace its value. Its copies are removed.
         attributes = {
             name: value
             for name, value in raw.items()
@@ -257,6 +267,8 @@ class Privacy:
                 }
             attributes |= coarsened
         left = attributes | self.settings.set
+        # The values that do not leave unchanged are also masked where they are part of a text: in the keys of a
+        # condition's result, and in the topic.
         masked = Mask([seen[name] for name in secret if left.get(name) != seen[name]])
         levels = f"/{raw.get(TOPIC, '')}/"
         for name, value in attributes.items():
@@ -264,6 +276,7 @@ class Privacy:
                 left[name] = ", ".join(map(masked, value.split(", ")))
             elif type(value) is str and f"/{value}/" in levels:  # the topic, its captured levels, and their copies
                 left[name] = masked(value)
+        # `set` is applied again, because the masking may have overwritten one of its values.
         return left | self.settings.set, masked
 
     def _is_removed(self, path: str) -> bool:
