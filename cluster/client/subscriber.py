@@ -311,7 +311,7 @@ class SubscribingClient:
         # A subscription of an earlier program is resumed if it has the same policy and, apart from its start in the
         # past, the same filter.
         left_behind = {(without_start(filter), kept): number for number, (filter, kept) in protocol.left_behind.items()}
-        taken_up: list[int] = []
+        taken_up: dict[int, tuple[str, str]] = {}
         try:
             for text in filters:
                 # Resume a rule even with initial="valid": reopening it would lose state that includes those
@@ -320,7 +320,7 @@ class SubscribingClient:
                 known = left_behind.pop((without_start(text), policy), None) if takes_up else None
                 if known is not None:
                     unanswered -= 1
-                    taken_up.append(known)
+                    taken_up[known] = protocol.left_behind[known]
                     numbers.append(known)
                     continue
                 wants_valid = valid or has_shared_rule(text)  # a shared rule's retained results are its state
@@ -348,8 +348,13 @@ class SubscribingClient:
             if taken_up and stream._inbox.failure is not None:
                 self._arrived([stream._inbox])
         except BaseException:
-            # A group opens whole or not at all, so an error or a cancellation closes all of its subscriptions.
-            stream._numbers = tuple(numbers)
+            # A group opens whole or not at all, so an error or a cancellation closes its new subscriptions. Those
+            # of the earlier program return to the session with their backlog, unless the broker has ended one.
+            kept = taken_up if stream._inbox.failure is None and not stream._inbox.closed else {}
+            if kept:
+                protocol.put_back(kept, stream._inbox)
+                self._schedule_held_check()
+            stream._numbers = tuple(number for number in numbers if number not in kept)
             stream._unsubscribe()
             raise
 

@@ -106,6 +106,18 @@ class DurableInboxes:
             self._heirs.append((inbox, numbers))
         self._hand_on(former, numbers, inbox)
 
+    def put_back(self, numbers: Collection[int], inbox: Inbox) -> None:
+        """Undo `take_up` for an inbox that nobody has read, and that is about to be closed."""
+        former = self._delivery.left_behind
+        assert former is not None, "nothing was left behind"
+        inbox.numbers.difference_update(numbers)
+        self.leave_behind(numbers)
+        self._heirs = [heir for heir in self._heirs if heir[0] is not inbox]
+        if inbox.returned and former.returned is not None:
+            former.returned.extend(inbox.returned)
+            inbox.returned = None
+        self._hand_on(inbox, numbers, former)
+
     def collect(self, wide: Inbox) -> None:
         """Move all unread notifications, in order, to the queue of the client-wide stream (`Client.notifications`).
 
@@ -126,13 +138,14 @@ class DurableInboxes:
         """Move these subscriptions' notifications from `former` to the inbox, in position order."""
         rest = []
         came = list(inbox.queue)
+        known = set(map(id, came))  # a notification for several subscriptions can be in both queues
         for notification in former.queue:
             ids = notification.subscription_ids
             if not former.numbers.isdisjoint(ids):
                 rest.append(notification)
             else:
                 notification._holders -= 1
-            if any(number in numbers for number in ids):
+            if id(notification) not in known and any(number in numbers for number in ids):
                 notification._holders += 1
                 came.append(notification)
         inbox.queue.clear()

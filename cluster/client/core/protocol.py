@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
@@ -441,6 +441,11 @@ class ClientProtocol:
         self.durable_inboxes.take_up(numbers, inbox)
         if self.delivery.left_behind is not None and self.delivery.left_behind.aside:
             self._read_since = True
+
+    def put_back(self, taken: Mapping[int, tuple[str, str]], inbox: Inbox) -> None:
+        """Undo `take_up`, given the former entries of `left_behind`."""
+        self.left_behind |= taken
+        self.durable_inboxes.put_back(taken, inbox)
 
     # Unread streams
 

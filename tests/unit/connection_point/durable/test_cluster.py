@@ -279,6 +279,26 @@ async def test_subscriptions_are_taken_up_closed_and_grouped() -> None:
 
 
 @conversation
+async def test_a_group_that_is_cancelled_leaves_the_earlier_subscriptions_their_backlog():
+    async with LocalCluster() as local, local.connect("p") as publisher:
+        async with durable(local) as client:
+            await client.subscribe("n > 0")
+            await client.subscribe("n > 10")
+        await publish(publisher, 5, 15)
+        async with durable(local) as client:
+            await until(lambda: client._protocol.delivery.received == 2)
+            opening = asyncio.ensure_future(client.subscribe_many(["n > 0", "n > 1"]))
+            await asyncio.sleep(0)
+            assert list(client.held) == [1]
+            opening.cancel()
+            await asyncio.wait([opening])
+            assert client.held == {0: "n > 0", 1: "n > 10"}
+            await publish(publisher, 25)
+            assert await take(await client.subscribe("n > 0"), 3) == [(5, False), (15, False), (25, False)]
+            assert await take(await client.subscribe("n > 10"), 2) == [(15, False), (25, False)]
+
+
+@conversation
 async def test_a_connection_point_that_leaves_hands_over_its_durable_sessions() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p") as publisher:
         async with durable(local, "away", connection_point=1) as client:
