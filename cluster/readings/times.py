@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from itertools import chain
 from typing import Final
@@ -108,13 +108,15 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
                     # A later date may settle the order, and the readings are scanned only once. So both orders are
                     # followed from here on.
                     doubt = value
-                    found = [Times(attribute, each) for each in ORDERS]
+                    found = [replace(found[0], order=each) for each in ORDERS]
         for one in found:
             one.add(value)
     if doubt is not None and day_first == month_first:
+        why = "nothing else in the file distinguishes the day from the month"
+        if day_first:
+            why = "the file has dates with the day first and dates with the month first"
         raise ReadingsError(
-            f"{attribute} is {doubt!r}, and nothing else in the file distinguishes the day from the month. Specify "
-            "which comes first: --dates day-first, --dates month-first"
+            f"{attribute} is {doubt!r}, and {why}. Specify which comes first: --dates day-first, --dates month-first"
         )
     times = found[-1] if month_first else found[0]
     times.readings = readings

@@ -58,6 +58,13 @@ def test_the_file_tells_the_day_from_the_month() -> None:
     assert survey_times(doubtful, "at", "month-first").first == seconds_at("2026-02-03")
 
 
+def test_dates_of_several_formats_are_surveyed_together():
+    times = survey_times([{"at": at} for at in ("2020-05-01T00:00", "13/04/2020", "14/04/2020")], "at")
+    assert (times.count, times.ascending, times.last) == (3, False, seconds_at("2020-05-01"))
+    with pytest.raises(ReadingsError, match="with the day first and dates with the month first"):
+        survey_times([{"at": "13/04/2020"}, {"at": "04/13/2020"}], "at")
+
+
 def test_a_look_at_times() -> None:
     times = survey_times([{"time": HOUR * 1000}, {}, {"time": "?"}, {"time": (HOUR - 60) * 1000}], "time")
     assert (times.form, times.ascending, times.first, times.last) == ("milliseconds", False, HOUR - 60, HOUR)
