@@ -286,8 +286,11 @@ class SubscribingClient:
             raise ValueError(f"initial is {initial!r}, it must be 'none' or 'valid'")
         valid = initial == "valid"
         protocol = self._protocol
+        # A partner cluster has no retained readings, past readings or conditions of this one. The search for
+        # "condition" may match too often, which only keeps the client at its own cluster.
         if protocol.referral is not None and (valid or any("condition" in one or has_past(one) for one in filters)):
             self._channel.stay_home()
+        # A broker that does not report interest has no passive subscriptions, and wakes no source anyway.
         if not wakes and (protocol.welcome is None or protocol.welcome.interest):
             policy += PASSIVE
         if len(filters) > 1:
@@ -305,8 +308,10 @@ class SubscribingClient:
         self._streams[stream._inbox] = stream
         opened: list[Request] = []
         numbers: list[int] = []
+        # A subscription of an earlier program is resumed if it has the same policy and, apart from its start in the
+        # past, the same filter.
         left_behind = {(without_start(filter), kept): number for number, (filter, kept) in protocol.left_behind.items()}
-        taken_up: list[int] = []
+        taken_up: dict[int, tuple[str, str]] = {}
         try:
             for text in filters:
                 # Resume a rule even with initial="valid": reopening it would lose state that includes those
@@ -315,7 +320,7 @@ class SubscribingClient:
                 known = left_behind.pop((without_start(text), policy), None) if takes_up else None
                 if known is not None:
                     unanswered -= 1
-                    taken_up.append(known)
+                    taken_up[known] = protocol.left_behind[known]
                     numbers.append(known)
                     continue
                 wants_valid = valid or has_shared_rule(text)  # a shared rule's retained results are its state
@@ -339,10 +344,17 @@ class SubscribingClient:
             stream._watch_lifetime()
             if self._closes_held:
                 self._schedule_held_check()
+            # The resumed subscription had already failed before it had a stream, so the failure is reported now.
             if taken_up and stream._inbox.failure is not None:
                 self._arrived([stream._inbox])
         except BaseException:
-            stream._numbers = tuple(numbers)
+            # A group opens whole or not at all, so an error or a cancellation closes its new subscriptions. Those
+            # of the earlier program return to the session with their backlog, unless the broker has ended one.
+            kept = taken_up if stream._inbox.failure is None and not stream._inbox.closed else {}
+            if kept:
+                protocol.put_back(kept, stream._inbox)
+                self._schedule_held_check()
+            stream._numbers = tuple(number for number in numbers if number not in kept)
             stream._unsubscribe()
             raise
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from itertools import chain
 from typing import Final
@@ -93,23 +93,30 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
         readings += 1
         value = publication.get(attribute)
         if value is None:
+            # These are kept for the error message, which suggests another attribute if this one never has a time.
             if doubt is None and len(others) < 64:
                 others.update(publication)
             continue
         if isinstance(value, str) and order is None:
             match = DATE.fullmatch(value.strip())
             if match is not None and len(match[1]) < 4:
+                # A number above 12 cannot be the month. Dots imply that the day is first, and am or pm that the month
+                # is.
                 day_first = day_first or int(match[1]) > 12 or match[2] == "."
                 month_first = month_first or int(match[3]) > 12 or bool(match[8])
                 if doubt is None:
+                    # A later date may settle the order, and the readings are scanned only once. So both orders are
+                    # followed from here on.
                     doubt = value
-                    found = [Times(attribute, each) for each in ORDERS]
+                    found = [replace(found[0], order=each) for each in ORDERS]
         for one in found:
             one.add(value)
     if doubt is not None and day_first == month_first:
+        why = "nothing else in the file distinguishes the day from the month"
+        if day_first:
+            why = "the file has dates with the day first and dates with the month first"
         raise ReadingsError(
-            f"{attribute} is {doubt!r}, and nothing else in the file distinguishes the day from the month. Specify "
-            "which comes first: --dates day-first, --dates month-first"
+            f"{attribute} is {doubt!r}, and {why}. Specify which comes first: --dates day-first, --dates month-first"
         )
     times = found[-1] if month_first else found[0]
     times.readings = readings

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
@@ -314,6 +314,8 @@ class ClientProtocol:
             self._greet(frame, outcomes)
             return
         if isinstance(frame, Notify):
+            # During a migration, the old connection may still deliver earlier notifications. Those of the new one are
+            # buffered until it has closed, but already count against the receive window.
             if self.former is not None:
                 self.delivery.hold(len(frame.run) // 4)
                 self.former.hold(frame)
@@ -336,10 +338,12 @@ class ClientProtocol:
         elif isinstance(frame, Acknowledged):
             outcomes.extend(self.publishing.acknowledge(frame))
         elif isinstance(frame, Ping):
+            # A client that is leaving sends nothing after its Goodbye.
             if self.state == "open":
                 self._output.append(_PONG)
         elif isinstance(frame, Done | Refused | FitChecked | Defined | SourcesListed):
             request = self.requests.answer(frame)
+            # The subscription has been closed or refused, so its number no longer leads to an inbox.
             if not self.requests.knows(request.number):
                 self.delivery.forget(request.number)
             if isinstance(frame, Done) and frame.warning:
@@ -437,6 +441,11 @@ class ClientProtocol:
         self.durable_inboxes.take_up(numbers, inbox)
         if self.delivery.left_behind is not None and self.delivery.left_behind.aside:
             self._read_since = True
+
+    def put_back(self, taken: Mapping[int, tuple[str, str]], inbox: Inbox) -> None:
+        """Undo `take_up`, given the former entries of `left_behind`."""
+        self.left_behind |= taken
+        self.durable_inboxes.put_back(taken, inbox)
 
     # Unread streams
 
