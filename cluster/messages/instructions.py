@@ -128,7 +128,7 @@ class Spawn(NamedTuple):
     process: str = ""
     """The name of the process that hosts the slice, or "" for a process that no other slice will share.
 
-    The first Spawn with a name starts the process, and later ones add slices to it. If that process has ended meanwhile,
+    The first Spawn with a name starts the process, and later ones add slices to it. If that process has ended,
     the start fails, or begins a new process.
     """
 
