@@ -99,6 +99,18 @@ groups:
             Scale the layer with `kittiwake scale`. Matchers that are busy with publications need copies
             (`matcher_copies`), and matchers that are busy with subscription changes need partitions (`matchers`). If
             more slices do not help, check the serial fraction on the Autoscaler dashboard.
+      # Slices that share a process take turns on one core, so none of them reaches the 85 % of KittiwakeSliceBusy.
+      - alert: KittiwakeSharedProcessBusy
+        expr: >-
+          sum by (cluster) (layer_slot:kittiwake_useful:ratio1m{layer!="coordinator"}) > 0.85
+          and max by (cluster) (kittiwake_slice_processes) == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The process that all slices share is {{ $value | humanizePercentage }} busy"
+          description: >-
+            The cluster has not split this process. Set `processes.placement` to `auto` or `separate`, and give the
+            cluster at least two cores. `kittiwake transitions` shows whether a split was aborted.
       # The policy's own limits have blocked growth for 15 minutes. The factor 1.1 matches the policy's default
       # tolerance.
       - alert: KittiwakeWantsMoreSlices

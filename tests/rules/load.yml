@@ -36,6 +36,21 @@ tests:
           - labels: 'ALERTS{alertname="KittiwakeSliceBusy", alertstate="firing", layer="matcher", severity="ticket", slot="0"}'
             value: 1
 
+  - name: two slices are 45 % busy each, first in processes of their own and then in one
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_useful_seconds_total{layer="matcher", slot="0"}', values: '0+6.75x80'}
+      - {series: 'kittiwake_useful_seconds_total{layer="exit_point", slot="0"}', values: '0+6.75x80'}
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x80'}
+      - {series: 'kittiwake_slice_processes', values: '4x44 1x36'}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 10m, exp_samples: []}
+      - expr: 'ALERTS'
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KittiwakeSharedProcessBusy", alertstate="firing", severity="ticket"}'
+            value: 1
+
   - name: triggers propose four matchers, and there are two; what was decided does not count, nor what was proposed for a minute
     interval: 15s
     input_series:
