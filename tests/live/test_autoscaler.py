@@ -15,7 +15,7 @@ import yaml
 from actors.launch import Broker, launch
 from actors.storage.recording import Recording
 from cluster import connect
-from cluster.config import ClientPort, Config, Metrics
+from cluster.config import ClientPort, Config, Metrics, ProcessSettings
 from tests.live.processes import PATIENCE_S, PATIENT, printed
 from tests.live.ray_nodes import ray_cluster
 from tests.live.traffic import traffic
@@ -78,6 +78,7 @@ def test_it_follows_the_load_and_nothing_is_lost(tmp_path: Path) -> None:
         timing=PATIENT,
         metrics=Metrics(port=0),
         autoscaler=str(policy),
+        processes=ProcessSettings(placement="shared"),  # the second matcher joins and leaves a serving process
     )
 
     async def story() -> dict[str, Any]:
