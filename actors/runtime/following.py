@@ -97,7 +97,8 @@ class CoordinatorFollower:
     def _end(self, reason: KittiwakeError) -> None:
         async def end() -> None:
             if not self._shell.is_stopped:
-                log.warning("a slice of this process stops: %s", reason)
+                if not isinstance(reason, ReplacedError):  # which is normal if the supervisor's Stop follows
+                    log.warning("this process stops: %s", reason)
                 await self._shell.stop()
                 await asyncio.sleep(EXIT_S)
                 self._leave(reason)

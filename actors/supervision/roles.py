@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import logging
 import time
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -26,6 +27,8 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
 if TYPE_CHECKING:
     from actors.runtime.host import SliceHost
+
+log = logging.getLogger("kittiwake")
 
 
 def _load_shell() -> None:
@@ -109,10 +112,12 @@ class RoleActor:
         """End the process, unless the slice has only been replaced, and others still run here."""
         from actors.runtime.following import ReplacedError
 
-        if isinstance(error, ReplacedError) and len(self._host.slices) > 1:
-            self._host.stop(peer, incarnation)
-        else:
-            leave(error)
+        if isinstance(error, ReplacedError):
+            log.warning("%s has stopped by itself: %s", peer, error)
+            if len(self._host.slices) > 1:
+                self._host.stop(peer, incarnation)
+                return
+        leave(error)
 
     async def free(self) -> bool:
         """Return whether this process is still an idle spare, without a slice."""
