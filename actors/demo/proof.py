@@ -52,7 +52,7 @@ OUTPUT = "output"
 """The folder for the log of matched publications, inside the demo report's folder."""
 SLOWS_AFTER = 0.8
 """The share of the readings after which the publisher slows down, for as long as the cluster is changing."""
-SLOW_BATCH, SLOW_S = 100, 0.1
+SLOW_BATCH, SLOW_S = 50, 0.1
 """A slow publisher sends this many readings at this interval."""
 PATIENT = Timing(role_lost_ms=10_000)
 """The demo's clients can starve a process on a small machine. A crash is still detected at once."""
