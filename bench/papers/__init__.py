@@ -8,7 +8,7 @@ engines    compares SGIM and the forest with the index
 matchers   compares the four ways of routing
 measuring  batches, CPU time and comparable results
 
-These reproduce the papers' results with the product itself:
+These run the papers' scenarios with the product itself:
 
 footprint      the messages and bytes of sources that sleep, beside Mosquitto
 walkers        sensor selection with simulated walkers

@@ -1,4 +1,4 @@
-"""Reproduce the papers' results, and measure their algorithms beside the index. Exits with 1 if a check fails.
+"""Run the papers' scenarios, and measure their algorithms beside the index. Exits with 1 if a check fails.
 
 uv run python -m bench.papers sgim
 uv run python -m bench.papers forest --workload opensense
