@@ -3,18 +3,22 @@
     read(spark, "out/", filter="no2 > 40").groupBy("slot").count()
     follow(spark, "out/", columns=["slot", "numbers"])
 
-`read` uses Spark's own Parquet reader, so it works from Spark 3.5 and needs nothing on the executors. `follow` uses the
-`kittiwake` data source; pass it `columns` for speed, because Spark does not prune the columns of Python sources.
+Both use the `kittiwake` data source; pass `columns` for speed, because Spark does not prune the columns of Python
+sources. `read` can also use Spark's own Parquet reader, which works from Spark 3.5 and needs nothing on the executors.
 """
 
 from __future__ import annotations
 
 import atexit
+import logging
 from collections.abc import Mapping, Sequence
+from weakref import WeakKeyDictionary
 
 from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
+from pyspark.sql.types import BooleanType
 
+from cluster.output.disk import LocalDisk
 from cluster.output.reader import Log
 from cluster.spark.columns import PAYLOAD, spark_schema
 from cluster.spark.filters import filter_column
@@ -25,6 +29,9 @@ from cluster.spark.session import has_source, register
 from cluster.spark.storage import SparkStorage, UnreachableError
 from cluster.wire.content import BINARY, CONTENT, PROPERTIES
 from cluster.wire.results import PER_SEPARATOR
+
+_log = logging.getLogger(__name__)
+_tried: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
 
 
 def options(columns: Sequence[str] | None, filter: str | None) -> dict[str, str]:
@@ -40,10 +47,14 @@ def read(
     columns: Sequence[str] | None = None,
     filter: str | None = None,
     more: Mapping[str, str] | None = None,
+    native: bool = False,
 ) -> DataFrame:
-    """Return a batch DataFrame of the rows that are committed now. `more` holds additional data source options.
+    """Return a batch DataFrame of the committed rows.
 
-    A query fails if compaction or retention has since deleted one of the files; call `read` again.
+    Args:
+        more: Additional data source options.
+        native: Prefer Spark's own Parquet reader, which is also used if the data source cannot run. It is faster, but
+            a query fails once compaction has deleted one of the DataFrame's files.
 
     Raises:
         SparkError: An option is invalid, or rows were lost to corruption.
@@ -51,25 +62,43 @@ def read(
     """
     given = {**(more or {}), **options(columns, filter)}
     checked = read_options(given | {"path": str(path)})
-    log = open_sealed(checked.path)
+    names, log = spark_schema(checked.columns).names, open_sealed(checked.path)
+    for slot, there in log.slots().items():
+        check_lost(checked, log, slot, 0, there.next)
     storage = SparkStorage(spark, log.disk)
     # The data source streams what Spark's own reader cannot reach, which is better than copying a whole log.
-    if not (storage.uses_copies and has_source(spark)):
+    if (native and not storage.uses_copies) or not _runs_source(spark):
         try:
             if storage.uses_copies:
                 atexit.register(storage.close)
-            return selected_rows(storage, log, checked)
+            return _native_rows(storage, log, checked, names)
         except UnreachableError:
-            if not has_source(spark):
+            if not _runs_source(spark):
                 raise
-    return register(spark).read.format("kittiwake").options(**given).load(checked.path)
+    # The JVM may have another working directory.
+    place = str(log.disk.root.resolve()) if isinstance(log.disk, LocalDisk) else checked.path
+    return register(spark).read.format("kittiwake").options(**given).load(place)
 
 
-def selected_rows(storage: SparkStorage, log: Log, chosen: Options) -> DataFrame:
+def _runs_source(spark: SparkSession) -> bool:
+    """Return whether Spark is new enough for the data source, and its executors can import this package."""
+    if spark not in _tried:
+        try:
+            is_imported = F.udf(_is_imported, BooleanType(), useArrow=False)
+            _tried[spark] = has_source(spark) and bool(spark.range(1, numPartitions=1).select(is_imported()).collect())
+        except Exception:  # Py4J's errors and Spark's have no common base class
+            _log.warning("Spark cannot run the `kittiwake` data source, so `read` acts as with native=True")
+            _tried[spark] = False
+    return _tried[spark]
+
+
+def _is_imported() -> bool:
+    """Do nothing. An executor gets only this function's name, and must import the module to call it."""
+    return True
+
+
+def _native_rows(storage: SparkStorage, log: Log, chosen: Options, names: Sequence[str]) -> DataFrame:
     """Return the rows and columns of an open log that the data source would return for these options."""
-    names = spark_schema(chosen.columns).names
-    for slot, there in log.slots().items():
-        check_lost(chosen, log, slot, 0, there.next)
     rows = read_segments(storage, [one for one in log.segments() if in_period(chosen, one)])
     if chosen.since_us is not None:
         rows = rows.where(F.col("time_accepted") >= F.timestamp_micros(F.lit(chosen.since_us)))

@@ -26,7 +26,7 @@ from tests.spark.rows import append, make_row
 def stored(spark, path, rows):
     append(path, 0, rows)
     log = open_log(path)
-    return read(spark, str(path)), log.read(log.segments()[0]).combine_chunks().to_batches()[0]
+    return read(spark, str(path), native=True), log.read(log.segments()[0]).combine_chunks().to_batches()[0]
 
 
 def results(frame, columns):

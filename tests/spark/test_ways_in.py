@@ -40,7 +40,8 @@ def test_every_way_in_gives_the_same_readings(spark: SparkSession, tmp_path: Pat
         for way in WAYS
         for one in sent
     )
-    stored = read(spark, str(tmp_path / "city" / "output"), columns=["payload"], filter="topic matches 'single/#'")
+    output = str(tmp_path / "city" / "output")
+    stored = read(spark, output, columns=["payload"], filter="topic matches 'single/#'", native=True)
     assert sorted(bytes(one.payload) for one in stored.collect()) == sorted(
         json.dumps(one | {"way": way}).encode() for way in ("mqtt", "edge", "link") for one in sent
     )

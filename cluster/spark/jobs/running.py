@@ -63,7 +63,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
     def read(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
         if self.format == "kittiwake":
-            return frames.read(spark, self.path, columns=columns, more=self.options)
+            return frames.read(spark, self.path, columns=columns, more=self.options, native=True)
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
         return frame if columns is None else frame.select(*columns)
 
