@@ -55,7 +55,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
         order = pa.table(rows.columns, names=[str(place) for place in range(rows.num_columns)])  # names may have dots
         rows = order.sort_by([(name, "ascending") for name in order.column_names]).rename_columns(rows.column_names)
         url, name = self._options["path"], self._options["name"]
-        publish_rows(rows.to_batches(4096), url, name=name, batch=f"{tasks[0].query}/{batchId}", **self._login())
+        publish_rows(rows.to_batches(4096), url, name=name, batch=tasks[0].query, number=batchId, **self._login())
 
     def _login(self) -> dict[str, Any]:
         login = {name: self._options.get(name) for name in ("user", "ca")}

@@ -177,7 +177,7 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     """A batch of consecutive publications."""
 
     first_sequence: int
-    """Sequence number of the first publication. A client instance numbers its publications without gaps."""
+    """Sequence number of the first publication. The publications of a connection are numbered without gaps."""
     acknowledge: int
     """What the publisher waits for: 0 nothing, 1 matching, 2 storage.
 

@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
+from cluster.client import connect
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.spark import follow, number, read, text
@@ -19,6 +20,7 @@ from cluster.spark.publishing import publish_rows
 from tests.edge_broker import edge_broker
 from tests.spark.query import finish, forget_last_batch
 from tests.spark.rows import append, readings
+from tests.unit.conversation import conversation
 
 
 def published(directory: Path, action) -> list[dict]:
@@ -33,18 +35,35 @@ def published(directory: Path, action) -> list[dict]:
     return [attributes_of(row) for one in log.segments() for row in log.read(one).to_pylist()]
 
 
+def instances(directory: Path) -> set[int]:
+    log = open_log(directory / "output")
+    return {instance for one in log.segments() for instance in log.read(one)["instance"].to_pylist()}
+
+
+@conversation
+async def test_a_subscriber_gets_the_batches_of_a_stream_once(tmp_path: Path) -> None:
+    async with edge_broker(tmp_path) as broker, connect(broker.url) as client:
+        results = await client.subscribe("n >= 0")
+        for batch in (0, 1, 1, 2**29):
+            rows = [pa.record_batch({"n": [batch, batch + 0.5]})]
+            await asyncio.to_thread(publish_rows, rows, broker.url, name="means", batch="q", number=batch)
+        found = [await anext(results) for _ in range(6)]
+    assert [one.attributes["n"] for one in found] == [0, 0.5, 1, 1.5, 2**29, 2**29 + 0.5]
+
+
 def test_a_batch_that_a_crash_interrupted_is_completed(spark: SparkSession, tmp_path: Path) -> None:
     start, day = datetime(2026, 1, 1, tzinfo=UTC), date(2026, 1, 1)
     rows = pa.record_batch({"mean": [1.0, 2.0, float("nan")], "start": [start] * 3, "day": [day] * 3})
-    published(tmp_path, lambda url: publish_rows([rows[:2]], url, name="air_1h", batch="1"))
+    published(tmp_path, lambda url: publish_rows([rows[:2]], url, name="air_1h", batch="q", number=1))
 
     def again(url: str) -> None:
-        publish_rows([rows], url, name="air_1h", batch="1")
-        publish_rows([rows[:1]], url, name="air_1h", batch="2")
+        publish_rows([rows], url, name="air_1h", batch="q", number=1)
+        publish_rows([rows[:1]], url, name="air_1h", batch="q", number=2**29)
 
     same = {"start": start.timestamp(), "day": "2026-01-01", "kittiwake.result": "air_1h"}
     assert published(tmp_path, again) == [{"mean": one, **same} for one in (1.0, 2.0, None, 1.0)]
-    assert readings_in(read(spark, str(tmp_path / "output")), ReadingColumns()).count() == 0
+    assert len(instances(tmp_path)) == 1
+    assert readings_in(read(spark, str(tmp_path / "output"), native=True), ReadingColumns()).count() == 0
 
 
 @pytest.mark.slow
@@ -64,3 +83,4 @@ def test_a_stream_publishes_a_repeated_batch_once(spark: SparkSession, tmp_path:
         run(url, 3)
 
     assert [one["sequence"] for one in published(tmp_path / "broker", twice)] == list(range(50))
+    assert len(instances(tmp_path / "broker")) == 1
