@@ -8,6 +8,7 @@ which pyarrow downloads and uploads.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -18,7 +19,7 @@ from typing import Any, NamedTuple, Self
 import pyarrow.fs as pafs
 import pyarrow.parquet as pq
 from pyspark.errors import PySparkException
-from pyspark.sql import DataFrame, DataFrameWriter, SparkSession
+from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import StructType
 
 from cluster.errors import SparkError
@@ -26,7 +27,7 @@ from cluster.files import sync_folder
 from cluster.output.disk import Disk, LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.output.s3 import S3Disk
-from cluster.spark.session import is_local
+from cluster.spark.session import is_connect, is_local
 
 _READING = {
     "__globPaths__": "false",  # a folder's name may contain `[` or `*`
@@ -35,7 +36,7 @@ _READING = {
     "datetimeRebaseMode": "CORRECTED",
     "parquet.page.verify-checksum.enabled": "true",
 }
-_WRITING = {"mapreduce.fileoutputcommitter.marksuccessfuljobs": "false"}
+_MISSING_CLASS = re.compile(r"(ClassNotFoundException|NoClassDefFoundError)\b.*(S3AFileSystem|amazonaws|awssdk)")
 
 
 class UnreachableError(SparkError):
@@ -96,13 +97,26 @@ class SparkStorage:
                 raise SparkError(f"{self.disk}: a file was deleted while Spark planned the query")
         return rows
 
-    def write(self, writer: DataFrameWriter, folder: str) -> list[WrittenFile]:
-        """Write Parquet files durably into a new folder, and return them. Raises as `read`."""
+    def write(
+        self, rows: DataFrame, folder: str, partition_by: Sequence[str] = (), **settings: Any
+    ) -> list[WrittenFile]:
+        """Write Parquet files durably into a new folder, and return them. `settings` are options of Spark's writer.
+
+        Raises:
+            SparkError: Spark cannot reach the storage, or not all of its machines share the folder.
+        """
         root, options = self._location()
         with self._explained():
-            writer.options(**_WRITING, **options).parquet(f"{root}/{folder}")
+            rows.write.options(**settings, **options).parquet(
+                f"{root}/{folder}", partitionBy=list(partition_by) or None
+            )
         if isinstance(self.disk, LocalDisk):
-            return _synced(self.disk.root, folder)
+            written = _synced(self.disk.root, folder)
+            # An executor that lacks the shared folder writes to its own disk, and Spark still reports success.
+            if not is_local(self.spark) and sum(one.metadata.num_rows for one in written) != rows.count():
+                remedy = "all its machines must share this folder"
+                raise SparkError(f"{self.disk}: some of Spark's files are missing; {remedy}")
+            return written
         if not self.uses_copies:
             return _listed(self.disk.system, self.disk.root, folder)
         written = _listed(pafs.LocalFileSystem(), str(self._copy("")), folder)
@@ -126,7 +140,7 @@ class SparkStorage:
             return spark_path(self._copy("")), {}
         if not isinstance(self.disk, S3Disk):
             raise UnreachableError(f"{self.disk}: a Spark cluster can use only a shared folder or S3")
-        return f"s3a://{self.disk.root}", hadoop_settings(self.disk)
+        return f"s3a://{self.disk.root}", hadoop_settings(self.disk, is_shared=is_connect(self.spark))
 
     def _copy(self, path: str) -> Path:
         if self._copies is None:
@@ -152,8 +166,11 @@ class SparkStorage:
         try:
             yield
         except Exception as error:  # Py4J's errors and Spark's have no common base class
-            if "S3AFileSystem not found" in str(error):
-                remedy = "add the package org.apache.hadoop:hadoop-aws to it, or use local Spark"
+            if _MISSING_CLASS.search(str(error)):
+                remedy = (
+                    "add org.apache.hadoop:hadoop-aws, in the version of Spark's hadoop-client-api JAR, to "
+                    "spark.jars.packages, which also fetches the AWS SDK; or use local Spark"
+                )
                 raise UnreachableError(f"{self.disk}: the Spark cluster cannot use S3; {remedy}") from error
             if isinstance(error, PySparkException) and "PATH_NOT_FOUND" in str(error):
                 reason = "it was deleted, or the folder does not have the same path on all of Spark's machines"
@@ -214,12 +231,19 @@ def _connection(disk: S3Disk) -> dict[str, str]:
     return {name: value for name, value in (found | {"endpoint": endpoint}).items() if value}
 
 
-def hadoop_settings(disk: S3Disk) -> dict[str, str]:
-    """Return the `s3a` settings for a location. Whatever the location leaves open is left to the cluster."""
+def hadoop_settings(disk: S3Disk, *, is_shared: bool = False) -> dict[str, str]:
+    """Return the `s3a` settings for a location. Whatever the location leaves open is left to the cluster.
+
+    Args:
+        is_shared: Whether Spark's JVMs also serve other users' sessions.
+    """
     given = _connection(disk)
     names = {"region": "endpoint.region"}
     settings = {names.get(name, name.replace("_", ".")): value for name, value in given.items()}
-    settings["impl.disable.cache"] = "true"  # Hadoop would keep a bucket's first credentials, also for other sessions
+    # Hadoop caches one client per bucket, which would give these keys to other sessions. Everywhere else the cache must
+    # stay on, because Spark never closes the clients that it creates for each file, and they keep threads and memory.
+    if is_shared and "access_key" in given:
+        settings["impl.disable.cache"] = "true"
     if "endpoint" in given:
         settings["path.style.access"] = "true"
     if "access_key" in given:

@@ -85,6 +85,14 @@ def test_spark_submit_to_a_standalone_cluster(newest: tuple[Installation, str], 
     check_driver(spark, command, master, tmp_path)
 
 
+def test_a_cluster_without_hadoop_aws_names_the_package(newest: tuple[Installation, str], s3, tmp_path: Path) -> None:
+    spark, master = newest
+    lake = output_location(load_config(config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key)))
+    command = spark.submit(master, f"--conf=spark.pyspark.driver.python={spark.python}", driver.__file__)
+    with pytest.raises(AssertionError, match=r"cannot use S3; add org\.apache\.hadoop:hadoop-aws"):
+        run(spark, [*command, write_log(tmp_path / "log"), lake])
+
+
 def test_spark_connect(newest: tuple[Installation, str], tmp_path: Path) -> None:
     spark, master = newest
     with spark.connect_server(master) as url:
@@ -115,3 +123,4 @@ def test_local_spark_from_and_to_s3(spark: SparkSession, s3, tmp_path: Path) -> 
     check_lake(lake)
     settings = hadoop_settings(open_disk(lake))
     assert (settings["fs.s3a.endpoint"], settings["fs.s3a.secret.key"]) == (s3.endpoint, s3.secret_key)
+    assert hadoop_settings(open_disk(lake), is_shared=True).keys() - settings.keys() == {"fs.s3a.impl.disable.cache"}

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from datetime import UTC, date, datetime, timedelta
 from itertools import combinations, groupby
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -17,7 +18,7 @@ from pyspark.sql import SparkSession
 
 from cluster.errors import SparkError
 from cluster.readings.limits import Limit, Limits
-from cluster.spark.jobs import delay, exceedances, interest, running, series, tables, topk
+from cluster.spark.jobs import delay, exceedances, interest, running, series, store, tables, topk
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import ReadingColumns, readings
 from tests.spark import made
@@ -433,6 +434,23 @@ def test_a_delta_table_has_each_row_once_also_when_batches_come_again(
     query = QueryBuilder().register("stored", DeltaTable(str(folder / "store_delta")))
     found = pa.table(query.execute('select slot, "offset", day, station from stored'))
     assert Counter(tuple(row.values()) for row in found.to_pylist()) == log_rows()
+
+
+def test_a_delta_table_merges_its_small_files(tmp_path: Path) -> None:
+    from deltalake import DeltaTable
+
+    def append(batch: int) -> None:
+        rows = pa.table({"day": [date(2017, 1, 1)] * 2, "station": ["a", "b c"], "offset": [batch] * 2})
+        store.append_to_delta(SimpleNamespace(toArrow=lambda: rows), batch, tmp_path)
+
+    append(0)
+    place = tmp_path / "store_delta"
+    DeltaTable(place).alter.set_table_properties({store.RETENTION: "interval 0 hours"})
+    for batch in (*range(1, 2 * store.MERGED_BATCHES), 2 * store.MERGED_BATCHES - 1):
+        append(batch)
+    assert len(DeltaTable(place).file_uris()) == 2
+    assert len(list(place.glob("day=*/*/*.parquet"))) <= 2 * (store.MERGED_BATCHES + 2)
+    assert sorted(pa.table(DeltaTable(place).scan())["offset"].to_pylist()) == sorted([*range(16)] * 2)
 
 
 def test_topk_takes_a_late_reading_and_minds_no_batch_twice(spark: SparkSession, tmp_path: Path) -> None:

@@ -10,7 +10,8 @@ overwrites its earlier files. With `delta`, each batch is one Delta Lake transac
 skipped.
 
 Without --follow the job processes the available rows, and the next run continues from there. Each batch adds a
-file per station, so a live stream is better served by the pipeline (`cluster/spark/pipeline/`).
+file per station, and only the Delta Lake table merges them, so a live stream is better served by the pipeline
+(`cluster/spark/pipeline/`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from __future__ import annotations
 import os
 import shutil
 import uuid
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -27,11 +29,13 @@ from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
 from cluster.files import sync_folder
+from cluster.output.disk import LocalDisk
 from cluster.spark.attributes import number, text
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import event_time, moment
 from cluster.spark.jobs.tables import Stream, Table
-from cluster.spark.storage import spark_path
+from cluster.spark.session import is_local
+from cluster.spark.storage import SparkStorage
 
 COLUMNS = (
     *("slot", "offset", "epoch", "publisher", "instance", "sequence"),
@@ -42,6 +46,10 @@ STORE = Table("store", ("slot", "offset"))
 DELTA = Table("store_delta", ("slot", "offset"))
 STAGING = "_staging"
 DIGITS = 12
+MERGED_BATCHES = 8
+MERGED_BYTES = 2**18
+"""The size up to which files are merged. It bounds how much of a station's day each merge writes again."""
+RETENTION = "delta.deletedFileRetentionDuration"
 
 
 def rows_to_store(log: DataFrame, options: JobOptions) -> DataFrame:
@@ -72,12 +80,16 @@ def put(rows: DataFrame, batch: int, folder: Path) -> None:
     staging = folder / STORE.name / STAGING
     shutil.rmtree(staging, ignore_errors=True)
     place = rows.repartition("day", "station").sortWithinPartitions("day", "station", "time", "slot", "offset")
-    # Write exactly one file per day and station, so that a replay produces the same file names.
-    place.write.option("maxRecordsPerFile", 0).partitionBy("day", "station").parquet(spark_path(staging))
+    storage = SparkStorage(rows.sparkSession, LocalDisk(staging.parent))
+    if not is_local(storage.spark):  # the rows are also counted, and the stream would report them twice
+        rows.persist()
+    try:
+        # Write exactly one file per day and station, so that a replay produces the same file names.
+        files = storage.write(place, STAGING, ("day", "station"), maxRecordsPerFile=0)
+    finally:
+        rows.unpersist()
     touched = set()
-    for written in sorted(staging.rglob("part-*.parquet")):
-        with open(written, "rb") as file:
-            os.fsync(file.fileno())
+    for written in (staging.parent / one.path for one in files):
         target = folder / STORE.name / written.parent.relative_to(staging)
         target.mkdir(parents=True, exist_ok=True)
         written.replace(target / f"batch-{batch:0{DIGITS}}{written.suffix}")
@@ -95,7 +107,7 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
 
     place = str(folder / DELTA.name)
     app = store_id(folder)
-    if DeltaTable.is_deltatable(place):
+    if exists := DeltaTable.is_deltatable(place):
         last = DeltaTable(place).transaction_version(app)
         if last is not None and last >= batch:
             sync_commit(folder / DELTA.name, app)  # the previous run may have crashed before syncing
@@ -105,28 +117,36 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
         rows.toArrow(),
         mode="append",
         partition_by=["day", "station"],
+        configuration=None if exists else {RETENTION: "interval 1 hours"},
         commit_properties=CommitProperties(app_transactions=[Transaction(app, batch)]),
     )
     sync_commit(folder / DELTA.name, app)
+    # With Delta Lake's default, the replaced files of a week would take far more space than merging saves.
+    if (batch + 1) % MERGED_BATCHES == 0 and RETENTION in (table := DeltaTable(place)).metadata().configuration:
+        table.optimize.compact(target_size=MERGED_BYTES)
+        sync_commit(folder / DELTA.name, app)
+        for path in table.vacuum(dry_run=True, full=True):  # a real run would add two commits
+            Path(place, path).unlink(missing_ok=True)
 
 
 def sync_commit(table: Path, app: str) -> None:
-    """Flush the latest Delta Lake commit of the writer `app` to disk, together with its data files.
+    """Flush the latest Delta Lake commit of the writer `app` and any later ones to disk, with their data files.
 
     This must happen before Spark records the batch as done. The deltalake package does not sync. See "Actions" in the
     Delta transaction log protocol.
     """
     log = table / "_delta_log"
+    files, commits = [], []
     for commit in sorted(log.glob("[0-9]*.json"), reverse=True):
         actions = [msgspec.json.decode(line) for line in commit.read_bytes().splitlines()]
+        files += [table / unquote(action["add"]["path"]) for action in actions if "add" in action]
+        commits += [commit, *log.glob(f"{commit.stem}.checkpoint*")]
         if any(action["txn"]["appId"] == app for action in actions if "txn" in action):
             break
     else:
         raise SparkError(f"{table}: the batch that was just committed is not in its log")
-    files = [table / unquote(action["add"]["path"]) for action in actions if "add" in action]
-    checkpoint = [log / "_last_checkpoint", *log.glob(f"{commit.stem}.checkpoint*")]
-    for file in [*files, commit, *(each for each in checkpoint if each.exists())]:
-        with open(file, "rb") as written:
+    for file in [*files, *commits, log / "_last_checkpoint"]:
+        with suppress(FileNotFoundError), open(file, "rb") as written:  # a merge may have replaced it
             os.fsync(written.fileno())
     folders = {parent for file in files for parent in file.relative_to(table).parents}
     for folder in [*(table / each for each in sorted(folders, reverse=True)), log, table, table.parent]:

@@ -24,8 +24,8 @@ from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
 from cluster.files import sync_folder
-from cluster.spark.session import is_local
-from cluster.spark.storage import spark_path
+from cluster.output.disk import LocalDisk
+from cluster.spark.storage import SparkStorage
 
 CHECKPOINTS = "_checkpoints"
 MONTH = "month"
@@ -73,16 +73,9 @@ def write(result: FinishedTable, folder: Path) -> Path:
     fresh, old, place = (folder / f"{prefix}{table.name}" for prefix in ("_new-", "_old-", ""))
     for leftover in (fresh, old):
         shutil.rmtree(leftover, ignore_errors=True)
-    frame, target = with_month(result), spark_path(fresh)
-    if table.month_of is None:
-        frame.repartition(1).sortWithinPartitions(*table.keys).write.parquet(target)
-    else:
-        frame.repartition(MONTH).sortWithinPartitions(MONTH, *table.keys).write.partitionBy(MONTH).parquet(target)
-    # An executor that lacks the shared folder writes to its own disk, and Spark still reports success.
-    if not is_local(frame.sparkSession) and frame.count() != sum(
-        pq.read_metadata(file).num_rows for file in fresh.rglob("*.parquet")
-    ):
-        raise SparkError(f"{folder}: some of Spark's files are missing; all its machines must share this folder")
+    months = () if table.month_of is None else (MONTH,)
+    frame = with_month(result).repartition(MONTH if months else 1).sortWithinPartitions(*months, *table.keys)
+    SparkStorage(frame.sparkSession, LocalDisk(folder)).write(frame, fresh.name, months)
     if place.exists():
         place.rename(old)
     fresh.rename(place)

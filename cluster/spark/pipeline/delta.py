@@ -33,7 +33,6 @@ from cluster.reading_time import YEAR_1_S
 from cluster.spark.pipeline.columns import BATCH, START, TEXT_MAP, TIME, VERSION, Columns
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.state import FORMAT, State
-from cluster.spark.session import is_local
 from cluster.spark.storage import SparkStorage, delta_location
 
 APPLICATION = "kittiwake"
@@ -50,6 +49,11 @@ ROW_GROUP_BYTES = 4 * 2**20
 
 _ANY = (-(2**63), 2**63 - 1)
 _FOLDER = "data-"
+_WRITING: dict[str, Any] = {
+    "compression": "zstd",
+    "parquet.block.size": ROW_GROUP_BYTES,
+    "mapreduce.fileoutputcommitter.marksuccessfuljobs": "false",
+}
 
 
 class ConflictError(SparkError):
@@ -123,13 +127,8 @@ class Table:
         self, storage: SparkStorage, rows: DataFrame, file_rows: int = 0
     ) -> list[tuple[DataFile, pq.FileMetaData]]:
         """Write files into a new folder of the table, without committing them."""
-        writer = rows.write.options(compression="zstd", maxRecordsPerFile=file_rows)
-        writer = writer.option("parquet.block.size", ROW_GROUP_BYTES)
-        written = storage.write(writer, f"{self.name}/{_FOLDER}{secrets.token_hex(8)}")
-        # An executor that lacks the shared folder writes to its own disk, and Spark still reports success.
-        is_exposed = isinstance(self.lake, LocalDisk) and not is_local(storage.spark)
-        if is_exposed and sum(one.metadata.num_rows for one in written) != rows.count():
-            raise SparkError(f"{self.lake}: some of Spark's files are missing; all its machines must share this folder")
+        folder = f"{self.name}/{_FOLDER}{secrets.token_hex(8)}"
+        written = storage.write(rows, folder, maxRecordsPerFile=file_rows, **_WRITING)
         ranged = _ranged(dict(rows.dtypes))
         return [
             (
@@ -176,11 +175,16 @@ class Table:
         ]
         self._commit(state, lambda how: delta.create_write_transaction(actions, "append", delta.schema(), **how))
 
-    def vacuum(self) -> None:
-        """Delete the replaced files, the files of interrupted rounds and the commits that are older than KEPT_HOURS."""
+    def vacuum(self, kept: int | None = None) -> None:
+        """Delete the replaced files, the files of interrupted rounds and the commits that are older than KEPT_HOURS.
+
+        Args:
+            kept: A version that must stay readable, however old it is.
+        """
         assert self._delta is not None
+        older = [kept] if kept is not None and kept < self.version and self._has(kept) else None
         # Without `dry_run`, deltalake would add two commits that lack the pipeline's state, so delete the files here.
-        for path in self._delta.vacuum(dry_run=True, full=True):
+        for path in self._delta.vacuum(dry_run=True, full=True, keep_versions=older):
             self.lake.remove(f"{self.name}/{path}")
         if isinstance(self.lake, LocalDisk):
             for top in (self.lake.root / self.name).glob(f"{_FOLDER}*"):
@@ -188,7 +192,7 @@ class Table:
                     if top.stat().st_mtime < time.time() - KEPT_HOURS * 3600:
                         for folder, _, _ in os.walk(top, topdown=False):
                             os.rmdir(folder)
-        if self._delta.transaction_version(APPLICATION) == self.version:
+        if not older and self._delta.transaction_version(APPLICATION) == self.version:
             self._delta.cleanup_metadata()
 
     def _commit(self, state: State, commit: Callable[[dict[str, Any]], None]) -> None:
