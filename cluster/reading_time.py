@@ -34,7 +34,16 @@ COUNTER_MAX: Final = 10**8
 """A smaller number in `time` is an uptime, a duration or the time of an unset clock, and no timestamp."""
 YEAR_1_S: Final = -62_135_596_800
 
-_YEAR_FIRST = re.compile(r"\s*\d{4}")
+_DAY = r"\d{4}[-/.]\d\d?[-/.]\d\d?|\d{8}"
+_CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d{6}(?:[.,]\d+)?|\d{4}|\d\d"
+_HOURS = r"[+-](?:0\d|1[0-7])"
+_ZONE = rf"{_HOURS}| ?(?:UTC|GMT|Z|Z\[UTC\]|(?:UTC|GMT)?{_HOURS}:?[0-5]\d(?: [A-Z]{{3,5}}|\[[\w/+-]{{1,40}}\])?)"
+TEXT_TIME: Final = rf"(?i)\s*((?:{_DAY})(?:[ T_/:-](?:{_CLOCK})(?:{_ZONE})?)?|[1-9]\d{{8,}}(?:\.\d+)?)\s*"
+"""The text that counts as a device's timestamp. Python and Java read this pattern alike.
+
+Each of their own parsers accepts more. A date such as 02/03/2026 is ambiguous, and so is a zone's name such as CST.
+"""
+_TEXT_TIME = re.compile(TEXT_TIME, re.ASCII)
 
 
 def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float | None:
@@ -57,8 +66,7 @@ def reading_time_s(
         ahead_s: A time that is further ahead of `accepted_s` is ignored as a clock error.
     """
     own = attributes.get(name)
-    # A single date such as 02/03/2026 is ambiguous between day and month.
-    if own is not None and (_YEAR_FIRST.match(own) if isinstance(own, str) else abs(own) >= COUNTER_MAX):
+    if own is not None and (_TEXT_TIME.fullmatch(own) if isinstance(own, str) else abs(own) >= COUNTER_MAX):
         own_s = seconds_at(own)
         if own_s is not None and YEAR_1_S <= own_s <= accepted_s + ahead_s:
             return own_s

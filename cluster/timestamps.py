@@ -34,6 +34,7 @@ DATE = re.compile(
 _MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
 _NAMED_MONTH = re.compile(rf"^(?:[A-Z]{{3}}, )?(\d\d?) ({'|'.join(_MONTHS)}) (\d{{4}})")
 _YEAR_FIRST = re.compile(r"^(\d{4})[-/.](\d\d?)[-/.](\d\d?)")
+_SHORT_HOUR = re.compile(r"(?<=^\d{4}-\d\d-\d\d\D)(?=\d:)|(?<=^\d{8}\D)(?=\d:)")
 _OFFSET = re.compile(r" ?(?:UTC|GMT)?([+-]\d\d:?\d\d)(?: [A-Z]{3,5}|\[[\w/+-]{1,40}\])?$")
 _UTC = re.compile(r" ?(?:UTC|GMT|Z(?:\[UTC\])?)$")
 
@@ -96,7 +97,7 @@ def _year_first_or_named(text: str) -> datetime:
     except ValueError:
         text = _NAMED_MONTH.sub(lambda found: f"{found[3]}-{_MONTHS.index(found[2]) + 1}-{found[1]}", text.upper())
         text = _YEAR_FIRST.sub(lambda found: f"{found[1]}-{found[2]:0>2}-{found[3]:0>2}", text)
-        return datetime.fromisoformat(_UTC.sub("Z", _OFFSET.sub(r"\1", text)))
+        return datetime.fromisoformat(_UTC.sub("Z", _OFFSET.sub(r"\1", _SHORT_HOUR.sub("0", text))))
 
 
 def iso_text(unix_us: int, precision: str = "auto") -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any
@@ -87,6 +88,24 @@ def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monke
         "2 of 28 publications have a `time` more than 3,600 s after they were accepted; "
         "the acceptance time is used instead",
     ]
+
+
+def test_spark_and_the_broker_accept_the_same_text(spark: SparkSession, tmp_path: Path) -> None:
+    days = "2026-03-01", "2026/3/1", "2026.03-1", "20260301", "2026-02-30", "2026-W09-7", "01/03/2026", "1772366400"
+    clocks = "T12", " 9:05", "_9:05:07", "-1205", "t120507,25", "T12:05:07.123456789", " 12:5", "T24:00", "T23:59:60"
+    zones = "", "z", " UTC", " CET", " Europe/Madrid", "-01", " -0130 NST", "GMT+01:00", "+1", "+19:00", "+01:00:30"
+    texts = [
+        *days,
+        *map("".join, itertools.product(days, clocks, zones)),
+        "\t2026-03-01\n",
+        "000000012",
+        "1772366400.5",
+    ]
+    log = plain(write(tmp_path, [{"no2": 1.0, "time": one} for one in texts])).read(spark)
+    rows = readings(log, ReadingColumns()).select("offset", F.unix_micros("time")).collect()
+    found = {texts[offset]: us for offset, us in map(tuple, rows)}
+    assert found == {one: round(reading_time_s({"time": one}, ACCEPTED_S) * 1e6) for one in texts}
+    assert (found["2026/3/1 9:05 UTC"], found["2026-03-01T12 CET"]) == ((NOON - 10_500) * 10**6, made.ACCEPTED_US)
 
 
 def test_one_way_to_ask_for_the_number_and_for_the_text_of_an_attribute(spark: SparkSession, tmp_path: Path) -> None:

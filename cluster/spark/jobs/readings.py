@@ -14,7 +14,7 @@ import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TIME_OFFSET
+from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TEXT_TIME, TIME_OFFSET
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import any_of, number, text
@@ -29,18 +29,16 @@ YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
 TIMES = "times"
 """The name of the Spark streaming metric that counts publications with unusable timestamps."""
 MAPS = ("numbers", "integers", "strings")
-ISO = r"^\d{4}-\d\d?-\d\d?([T ]\d.*)?$"
-"""Matches text that starts with a date. Spark would interpret a bare time as today."""
+_RFC_3339 = r"\A[12]\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-](0\d|1[0-7]):[0-5]\d)?\z"
 REWRITES = (
-    (r"^(\d{4})[/.](\d\d?)[/.]", "$1-$2-"),
-    (r"^(\d{4})(\d\d)(\d\d)(?![\d.])", "$1-$2-$3"),
-    (r"^(\d{4}-\d\d?-\d\d?)\D(\d\d):?(\d\d):?(\d\d)?(?:[.,](\d+))?", "$1T$2:$3:$4.$5"),
-    (r":\.(?!\d)", ":00."),
-    (r"\.(?!\d)", ""),
-    (r" ?(?:UTC|GMT)?([+-]\d\d):?(\d\d)(?: [A-Z]{3,5}|\[[\w/+-]{1,40}\])?$", "$1:$2"),
-    (r" ?(?:UTC|GMT|Z(?:\[UTC\])?)$", "Z"),
+    (r"^(\d{4})[-/.]?(\d\d?)[-/.]?(\d\d?)(?:\D(\d\d?):?(\d\d)?:?(\d\d)?[.,]?(\d*))?", "$1-$2-$3T:$4:$5:$6.0$7"),
+    (r":(?=[:.])", ":00"),
+    (r"T:(.*?)\.0(\d*) ?(?:UTC|GMT)?(?:([+-]\d\d):?(\d\d)?)?.*", "T$1.$20$3$4"),
 )
-"""Patterns and replacements that turn the forms of `cluster.timestamps` into the one that Spark parses."""
+"""Patterns and replacements that turn the dates of `TEXT_TIME` into the one that Spark parses.
+
+The first separates the fields, the second fills the missing ones with zeros, and the third keeps only a zone's offset.
+"""
 
 
 class Times(msgspec.Struct, frozen=True):
@@ -71,21 +69,23 @@ class Times(msgspec.Struct, frozen=True):
 
 def own_time(columns: ReadingColumns) -> Column:
     """Parse a publication's time attribute as a timestamp, or null if it is missing or invalid."""
-    written = F.trim(F.col("strings")[columns.time])
+    written = F.regexp_extract(F.col("strings")[columns.time], rf"\A{TEXT_TIME}\z", 1)
     counted = F.when(written.rlike(r"^\d{9,}(\.\d+)?$"), written.cast("double"))
     dated = F.upper(written)
     for pattern, replacement in REWRITES:
         dated = F.regexp_replace(dated, pattern, replacement)
-    parsed = F.unix_micros(F.try_to_timestamp(F.regexp_extract(dated, ISO, 0)))
+    parsed = F.unix_micros(F.try_to_timestamp(dated))
     integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
-    micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, counted)), parsed)
-    # The usual forms come first, because the general one calculates with decimals, which is several times slower.
-    usual = F.coalesce(
-        F.when(real.between(COUNTER_MAX, 4 * 10**9), F.floor(real * 1e6 + 0.5)),
-        F.when(integer.between(COUNTER_MAX, 10**11 - 1), integer.cast("bigint") * 1_000_000),
-        F.when(integer.between(10**11, 10**14 - 1), integer.cast("bigint") * 1_000),
-    )
-    return F.timestamp_micros(F.coalesce(usual, F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros)))
+    micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, counted)), F.when(counted.isNull(), parsed))
+    usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
+    return F.coalesce(usual, F.timestamp_micros(F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros)))
+
+
+def usual_time(count: Column, written: Column) -> Column:
+    """Return `own_time` for Unix seconds or milliseconds and for RFC 3339, several times faster, and else null."""
+    scale = F.when(count.between(COUNTER_MAX, 4e9), 1e6).when(count.between(1e11, 4e12), 1e3)  # doubles stay exact
+    parsed = F.when(written.rlike(_RFC_3339), F.try_to_timestamp(written))
+    return F.coalesce(F.timestamp_micros(F.floor(count * scale + 0.5)), parsed)
 
 
 def _micros(value: Column) -> Column:
@@ -109,7 +109,7 @@ def event_time(columns: ReadingColumns, own: Column | None = None) -> Column:
 
 def _first_accepted_us() -> Column:
     """Return when the first broker accepted a publication, in Unix microseconds. `least` skips nulls."""
-    stamps = number(EDGE_TIME), F.when(text(ORIGIN_CLUSTER).isNotNull(), number(ORIGIN_TIME))
+    stamps = number(EDGE_TIME), F.when(_has(ORIGIN_CLUSTER), number(ORIGIN_TIME))
     usable = (F.when(one.between(EARLIEST, YEAR_9999_US / 1e6), F.round(one * 1e6).cast("bigint")) for one in stamps)
     return F.least(*usable, F.unix_micros("time_accepted"))
 
@@ -118,13 +118,13 @@ def _is_ahead(time: Column, columns: ReadingColumns) -> Column:
     return time > F.col("time_accepted") + F.make_dt_interval(secs=F.lit(columns.ahead_s))
 
 
-def _is_there(columns: ReadingColumns) -> Column:
-    return any_of([F.col(each)[columns.time].isNotNull() for each in MAPS])
+def _has(name: str) -> Column:
+    return any_of([F.col(each)[name].isNotNull() for each in MAPS])
 
 
 def times_counted(columns: ReadingColumns) -> list[Column]:
     """Return the Spark aggregates that count publications with a missing, invalid or future time attribute."""
-    there = _is_there(columns)
+    there = _has(columns.time)
     own = own_time(columns)
     return [
         F.count("*").alias("publications"),
@@ -165,7 +165,7 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
     """
     counted = log.observe(TIMES, *times_counted(columns))
     own = own_time(columns)
-    wrong = F.coalesce(_is_ahead(own, columns), _is_there(columns))
+    wrong = F.coalesce(_is_ahead(own, columns), _has(columns.time))
     found = _readings(counted, columns, event_time(columns), {"believed": ~wrong})
     return not_ahead(found, "moment", columns.ahead_s)
 
