@@ -64,9 +64,9 @@ class Exporter:
             self._send = self._send or self._open()
             self._send(name)
         except Exception as error:  # also those of deltalake and pyarrow, which have no common base class
-            self._waiting[name] = since_s, describe(error)
-            if describe(error) != former:
-                log.warning("%s to %s: %s; retrying", name, self._to, describe(error))
+            if (reason := describe(error)) != former:
+                log.warning("%s to %s: %s; retrying", name, self._to, reason)
+            self._waiting[name] = since_s, reason
             return False
         del self._waiting[name]
         return True

@@ -1,7 +1,8 @@
 """Publishes each new or corrected aggregate to the broker once.
 
 The range of versions is saved beside the tables before its rows are published. After a kill, the same range gives the
-same rows with the same instance and sequence numbers, and the broker discards those that it already has.
+same rows with the same instance and sequence numbers, and the broker discards those that it already has. The vacuum
+keeps the range's last version until it has been published.
 """
 
 from __future__ import annotations
@@ -17,19 +18,8 @@ from actors.connecting import internal_client
 from actors.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.output.disk import open_disk, write_whole
-from cluster.spark.pipeline.changes import Changes, Position, read_changes
+from cluster.spark.pipeline.changes import PUBLISHED, Changes, Published, read_changes, read_published
 from cluster.spark.publishing import publications
-
-FOLDER = "_published"
-
-
-class Published(msgspec.Struct):
-    instance: int
-    """It lasts across batches, because the broker and its subscribers keep state for every instance."""
-    next_sequence: int = 1
-    done: Position | None = None
-    pending: Position | None = None
-    """The end of the range that may have been published in part."""
 
 
 class AggregatePublisher:
@@ -40,10 +30,7 @@ class AggregatePublisher:
 
     def send(self, name: str) -> None:
         """Publish the changes of the aggregates `name`. Raises KittiwakeError, or an error of the storage."""
-        try:
-            saved = msgspec.json.decode(self._lake.read(f"{FOLDER}/{name}.json"), type=Published)
-        except FileNotFoundError:
-            saved = Published(secrets.randbits(63))
+        saved = read_published(self._lake, name) or Published(secrets.randbits(63))
         while (changes := read_changes(self._to, name, saved.done, saved.pending)) and changes.position != saved.done:
             if saved.pending not in (None, changes.position):  # other rows must not get the same sequence numbers
                 saved = Published(secrets.randbits(63), done=saved.done)
@@ -56,7 +43,7 @@ class AggregatePublisher:
                 return
 
     def _save(self, name: str, published: Published) -> None:
-        write_whole(self._lake, FOLDER, f"{name}.json", msgspec.json.encode(published))
+        write_whole(self._lake, PUBLISHED, f"{name}.json", msgspec.json.encode(published))
 
     async def _publish(self, name: str, changes: Changes, saved: Published) -> int:
         async with internal_client(

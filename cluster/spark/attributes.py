@@ -35,18 +35,18 @@ def flag(name: str | Column) -> Column:
 
 def any_of(conditions: Sequence[Column]) -> Column:
     """Combine boolean columns with OR. An empty list gives false."""
-    return _joined(conditions, operator.or_) if conditions else F.lit(False)
+    return joined(conditions, operator.or_) if conditions else F.lit(False)
 
 
 def all_of(conditions: Sequence[Column]) -> Column:
     """Combine boolean columns with AND. An empty list gives true."""
-    return _joined(conditions, operator.and_) if conditions else F.lit(True)
+    return joined(conditions, operator.and_) if conditions else F.lit(True)
 
 
-def _joined(conditions: Sequence[Column], join: Callable[[Column, Column], Column]) -> Column:
-    """Build a balanced tree, because a long chain exceeds the nesting limit of Spark Connect's messages."""
+def joined(conditions: Sequence[Column], join: Callable[[Column, Column], Column]) -> Column:
+    """Combine columns as a balanced tree, because a long chain exceeds the nesting limit of Spark Connect."""
     half = len(conditions) // 2
-    return join(_joined(conditions[:half], join), _joined(conditions[half:], join)) if half else conditions[0]
+    return join(joined(conditions[:half], join), joined(conditions[half:], join)) if half else conditions[0]
 
 
 def _named(column: Column, name: str | Column) -> Column:

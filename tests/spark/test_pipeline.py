@@ -16,11 +16,14 @@ from cluster.errors import SparkError
 from cluster.output.disk import LocalDisk
 from cluster.output.identity import ensure_id
 from cluster.output.reader import open_log
-from cluster.spark.pipeline import files, rounds
+from cluster.spark.pipeline import files, rounds, typed
 from cluster.spark.pipeline.changes import Position, read_changes
+from cluster.spark.pipeline.columns import FIXED, with_declared
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.rounds import Pipeline
 from cluster.spark.pipeline.status import read_status
+from cluster.spark.segments import read_segments
+from cluster.spark.storage import SparkStorage
 from cluster.wire.content import CONTENT
 from cluster.wire.results import DERIVED_ATTRIBUTE, SCOPE_ATTRIBUTE
 from tests.spark.pipeline_oracle import assert_equals_batch_run, rows_of
@@ -86,6 +89,37 @@ def test_columns_appear_and_late_readings_correct_the_aggregates(lake):
     assert (second.is_whole, changed(second)) == (False, [(9, 2)])
     assert changed(read_changes(lake.to, "air_1h", None, first.position)) == changed(first)
     assert read_changes(lake.to, "air_1h", None, Position("other", 99)).position == second.position
+    lake.check()
+
+
+def test_the_short_query_gives_the_general_result_or_marks_the_row(lake):
+    times = [NOON_S, NOON_S - 0.25, NOON_S * 1000 - 1, "2017-01-01T13:00:00.5+01:00"]
+    plain = [{"station": 7, "no2": 1, "count": "3", "door": True, CONTENT: "x"}, {"no2": 1.5, "gone": None}]
+    plain += [{"time": one} for one in times]
+    odd = [{"no2": one} for one in ("1", True, 2**53, float("nan"), 1e300)] + [{"new": 1}, {"door": 1}, {"count": 0.5}]
+    odd += [{"time": one} for one in (NOON_S * 10**6, NOON_S + 10**6, "2017/1/1", 12)]
+    lake.publish(*plain, *odd)
+    log, table = open_log(lake.log), TableSettings(columns={"no2": "double", "count": "long", "door": "boolean"})
+    rows, wanted = read_segments(SparkStorage(lake.spark, log.disk), log.segments()), with_declared(FIXED, table)
+    short, general = (one(rows, wanted, table, 1).collect() for one in (typed.plain_rows, typed.typed_rows))
+    assert short[: len(plain)] == general[: len(plain)]
+    assert all(row["_rescued"] for row in short[len(plain) :])
+
+
+@pytest.mark.slow
+def test_the_first_rows_do_not_decide_a_type_and_clean_batches_are_written_once(lake, monkeypatch):
+    write, writes = Table.write, []
+    monkeypatch.setattr(Table, "write", lambda *given: writes.append(lake.count) or write(*given))
+    monkeypatch.setattr(typed, "SAMPLE_ROWS", 1)
+    monkeypatch.setattr(rounds, "GENERAL_BATCHES", 1)
+    lake.publish({"no2": "n/a"}, {"no2": 1, "late": True})
+    lake.start()
+    lake.run()
+    for value in (2, "3", "4", 5):
+        lake.publish({"no2": value})
+        lake.run()
+    assert [row["no2"] for row in lake.rows()] == [None, 1, 2, 3, 4, 5]
+    assert writes == [2, 2, 3, 4, 4, 5, 6]
     lake.check()
 
 

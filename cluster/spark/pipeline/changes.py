@@ -18,6 +18,8 @@ from cluster.spark.pipeline.columns import VERSION
 from cluster.spark.pipeline.delta import Table
 
 BATCH_ROWS = 8_192
+PUBLISHED = "_published"
+"""The folder, beside the tables, that has a `Published` for each table of aggregates."""
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -25,6 +27,17 @@ class Position(msgspec.Struct, frozen=True):
 
     generation: str
     version: int
+
+
+class Published(msgspec.Struct):
+    """How far a table of aggregates has been published to the broker."""
+
+    instance: int
+    """It lasts across batches, because the broker and its subscribers keep state for every instance."""
+    next_sequence: int = 1
+    done: Position | None = None
+    pending: Position | None = None
+    """The end of the range that may have been published in part."""
 
 
 class Changes(NamedTuple):
@@ -44,13 +57,20 @@ class Changes(NamedTuple):
                     yield changed
 
 
+def read_published(lake: Disk, name: str) -> Published | None:
+    try:
+        return msgspec.json.decode(lake.read(f"{PUBLISHED}/{name}.json"), type=Published)
+    except FileNotFoundError:
+        return None
+
+
 def read_changes(to: str, name: str, since: Position | None, until: Position | None = None) -> Changes | None:
     """Return the rows of the aggregates `name` that have changed after `since`, or None if there is no such table yet.
 
     Args:
         since: The position of an earlier call, however old, or None for all rows.
         until: The position of an earlier call with the same `since`, to get the same rows again. If that version has
-            been deleted, which takes at least an hour, the result has the latest position instead.
+            been deleted, the result has the latest position instead.
     """
     table = Table(open_disk(to), name)
     if until is not None:

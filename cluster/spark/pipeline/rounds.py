@@ -25,6 +25,7 @@ from cluster.output.reader import Log, log_on
 from cluster.pipeline_status import TableStatus
 from cluster.spark.pipeline import columns, typed
 from cluster.spark.pipeline.aggregates import aggregate, aggregate_definition
+from cluster.spark.pipeline.changes import read_published
 from cluster.spark.pipeline.columns import RESCUED, TIME, Columns
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.files import DataFile, to_merge
@@ -37,6 +38,8 @@ from cluster.spark.storage import SparkStorage
 BATCH_ROWS = 2_000_000
 TASK_ROWS = 100_000
 """A batch gets one task, and thus one file, for each of this many rows, or fewer."""
+GENERAL_BATCHES = 20
+"""After a batch that `plain_rows` could not load, this many batches do not try it."""
 VACUUM_S = 600.0
 SETTINGS = QUERY_SETTINGS | {
     "spark.sql.caseSensitive": "false",
@@ -77,6 +80,7 @@ class Pipeline:
         self._lake = open_disk(settings.to)
         self._table = cache(partial(Table, self._lake))
         self._vacuumed_s: dict[str, float] = {}
+        self._general_batches: dict[str, int] = {}
 
     def run_round(self) -> list[TableStatus]:
         """Run one round. A table's failure is returned in its status, and does not stop the other tables.
@@ -158,12 +162,12 @@ class Pipeline:
         number = table.state.batch + 1
         with SparkStorage(self._spark, self.log.disk) as source:
             self._limit_decoded_rows(batch)
-            rows = read_ranges(source, self.log, batch.ranges).coalesce(batch.rows // TASK_ROWS + 1)
-            accepted, failed = typed.split(rows, settings)
-            found, files, rescued = self._write_accepted(storage, table, settings, accepted, number)
+            rows = read_ranges(source, self.log, batch.ranges)
+            (accepted, failed), tasks = typed.split(rows, settings), batch.rows // TASK_ROWS + 1
+            found, files, rescued = self._write_accepted(storage, table, settings, accepted, number, tasks)
             count, rejected = sum(one.rows for one in files), []
             if settings.expect and count < batch.rows:
-                rows = typed.rejected_rows(failed, settings, number)
+                rows = typed.rejected_rows(failed, settings, number).coalesce(tasks)
                 rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, rows)]
         state = batch.state
         if files or rejected:
@@ -172,20 +176,29 @@ class Pipeline:
         return batch._replace(state=state), found, files
 
     def _write_accepted(
-        self, storage: SparkStorage, table: Table, settings: TableSettings, rows: DataFrame, number: int
+        self, storage: SparkStorage, table: Table, settings: TableSettings, rows: DataFrame, number: int, tasks: int
     ) -> tuple[Columns, list[DataFile], int]:
         """Write typed rows, and return their columns, their files and the number of rescued values."""
 
-        def surveyed() -> Columns:
-            return columns.with_found(table.columns, typed.new_attributes(rows, table.columns), settings)
+        def write(convert: Callable[..., DataFrame], found: Columns) -> list[tuple[DataFile, pq.FileMetaData]]:
+            # Coalescing any earlier would make Spark copy every row's maps.
+            return table.write(storage, convert(rows, found, settings, number).coalesce(tasks))
 
-        # After the first batch, scan for new attributes only if the written files have rescued values. An attribute
-        # without a column is always rescued, so most batches need no scan.
-        found = table.columns if table.state.rows else surveyed()
-        written = table.write(storage, typed.typed_rows(rows, found, settings, number))
-        may_grow = table.state.rows and columns.has_space(found) and any(_has_rescued(one) for _, one in written)
-        if may_grow and (found := surveyed()) != table.columns:
-            written = table.write(storage, typed.typed_rows(rows, found, settings, number))
+        found = table.columns
+        if not table.state.rows:
+            found = columns.with_found(found, typed.first_attributes(rows), settings)
+        waiting = self._general_batches.pop(table.name, 0)
+        written = write(typed.typed_rows if waiting else typed.plain_rows, found)
+        self._general_batches[table.name] = max(waiting - 1, 0)
+        # An attribute without a column is always rescued, so most batches need no scan for new attributes.
+        if any(_has_rescued(footer) for _, footer in written):
+            tried = found
+            if columns.has_space(table.columns):
+                found = columns.with_found(table.columns, typed.new_attributes(rows, table.columns), settings)
+            if found == tried:
+                self._general_batches[table.name] = GENERAL_BATCHES
+            if found != tried or not waiting:
+                written = write(typed.typed_rows, found)
         rescued = 0
         if rescuing := [one for one, footer in written if _has_rescued(footer)]:
             values = table.read(storage, rescuing, {RESCUED: columns.TEXT_MAP}).select(F.explode(RESCUED))
@@ -230,7 +243,9 @@ class Pipeline:
         table.vacuum()
         for period in settings.every:
             if (derived := self._table(aggregate_name(table.name, period))).refresh():
-                derived.vacuum()
+                # An interrupted batch of results is repeated from the same version, or it would have duplicates.
+                published = read_published(self._lake, derived.name) if settings.publish else None
+                derived.vacuum(published.pending.version if published and published.pending else None)
         rejected = self._table(table.name + REJECTED_SUFFIX)
         # Files that still await their commit look like those of an interrupted round.
         if rejected.refresh() and not (table.state.rejected_files and rejected.state.batch < table.state.batch):

@@ -6,6 +6,10 @@ the map `_rescued`. The expressions cannot fail on any value, whether or not Spa
 
 from __future__ import annotations
 
+import operator
+from collections.abc import Iterable
+from itertools import chain
+
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
@@ -13,14 +17,15 @@ from cluster.config.pipeline import TableSettings
 from cluster.language import tree
 from cluster.language.text import tree_of_text
 from cluster.readings.reading import ReadingColumns
-from cluster.spark.attributes import flag, text
+from cluster.spark.attributes import flag, joined, number, text
 from cluster.spark.filters import filter_column, is_result, truth
-from cluster.spark.jobs.readings import event_time, own_time
+from cluster.spark.jobs.readings import event_time, own_time, usual_time
 from cluster.spark.pipeline.columns import ATTRIBUTES_MAX, BATCH, NAME, RESCUED, TIME, Columns, attributes_of
 from cluster.wire.content import CONTENT
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
 
+SAMPLE_ROWS = 100
 _TYPES = {"numbers": "double", "integers": "double", "flags": "boolean", "strings": "string"}
 """The type of a new column, by the first of these maps that has its attribute, so that "n/a" does not make it text."""
 _DECIMAL = r"\A\s*[+-]?(\d{1,15}(\.\d*)?|\.\d+)([eE][+-]?\d{1,2})?\s*\z"
@@ -69,6 +74,36 @@ def new_attributes(rows: DataFrame, columns: Columns) -> list[tuple[str, str]]:
     return [(one, list(_TYPES.values())[place]) for one, place in found]
 
 
+def first_attributes(rows: DataFrame) -> list[tuple[str, str]]:
+    """Guess the result of `new_attributes` from the first rows, without a scan."""
+    shapes = rows.select(*map(F.map_keys, _TYPES)).limit(SAMPLE_ROWS).collect()
+    kinds = {
+        name: kind for place, kind in reversed([*enumerate(_TYPES.values())]) for one in shapes for name in one[place]
+    }
+    names = dict.fromkeys(name for one in shapes for name in sorted(chain(*one)))
+    return [(name, kinds[name]) for name in names if not name.startswith(HIDDEN) and name not in CHANGE_ATTRIBUTES]
+
+
+def plain_rows(rows: DataFrame, columns: Columns, table: TableSettings, batch: int) -> DataFrame:
+    """Return the same as `typed_rows` if no value needs a conversion or a rescue, in a fraction of its time.
+
+    Any other row has an entry in `_rescued`, and the result must then be discarded. One query for both kinds of rows
+    is too large for Spark to compile into one loop.
+    """
+    # There is one step with repeated expressions, because Spark gives each of those its own method and evaluates it
+    # once. Several steps would become one method that is too long for the JVM to compile.
+    strings, sizes = F.col("strings"), [F.size(one) for one in _TYPES]
+    own = usual_time(number(F.lit(table.time)), strings[table.time])
+    named, is_stored = _origin(table, batch, own), {}
+    for name, kind in attributes_of(columns).items():
+        named[name] = value = number(F.lit(name)) if kind == "double" else _value(name, kind, table)
+        is_stored[name] = F.abs(value) < 2.0**53 if kind == "double" else value.isNotNull()
+    is_stored[table.time] = (own == named[TIME]) & is_stored.get(table.time, F.lit(True))
+    is_stored[CONTENT] = strings[CONTENT].isNotNull()
+    named[RESCUED] = F.when(_count(is_stored.values()) < sum(sizes[1:], sizes[0]), F.create_map(F.lit(""), F.lit("")))
+    return rows.select(*(named[name].alias(name) for name in columns))
+
+
 def typed_rows(rows: DataFrame, columns: Columns, table: TableSettings, batch: int) -> DataFrame:
     """Return accepted rows with the given columns."""
     attributes, reading = attributes_of(columns), reading_columns(table)
@@ -76,7 +111,8 @@ def typed_rows(rows: DataFrame, columns: Columns, table: TableSettings, batch: i
     aliases = {name: f"value{place}" for place, name in enumerate(attributes)}
     values = (_value(name, kind, table).alias(aliases[name]) for name, kind in attributes.items())
     timed = rows.withColumn("own", own_time(reading))
-    converted = timed.select(*_origin(table, batch, F.col("own")), "own", *_TYPES, *values)
+    origin = (one.alias(name) for name, one in _origin(table, batch, F.col("own")).items())
+    converted = timed.select(*origin, "own", *_TYPES, *values)
     is_stored = {name: F.col(alias).isNotNull() for name, alias in aliases.items()}
     is_stored[table.time] = F.col("own").eqNullSafe(F.col(TIME)) | is_stored.get(table.time, F.lit(False))
     is_stored[CONTENT] = F.col("strings")[CONTENT].isNotNull()
@@ -91,18 +127,18 @@ def rejected_rows(rows: DataFrame, table: TableSettings, batch: int) -> DataFram
     members = (F.regexp_extract(F.to_json(one), r"(?s)\A\{(.*)\}\z", 1) for one in (*visible, nulls))
     joined = F.array_join(F.array_remove(F.array(*members), ""), ",")
     attributes = F.concat(F.lit("{"), joined, F.lit("}")).alias("attributes")
-    return rows.select(*_origin(table, batch), _EXPECTATION, attributes)
+    return rows.select(*(one.alias(name) for name, one in _origin(table, batch).items()), _EXPECTATION, attributes)
 
 
-def _origin(table: TableSettings, batch: int, own: Column | None = None) -> list[Column]:
-    return [
-        event_time(reading_columns(table), own).alias(TIME),
-        F.col("publisher").alias("_publisher"),
-        F.col("time_accepted").alias("_accepted"),
-        F.col("slot").alias("_slot"),
-        F.col("offset").alias("_offset"),
-        F.lit(batch).cast("long").alias(BATCH),
-    ]
+def _origin(table: TableSettings, batch: int, own: Column | None = None) -> dict[str, Column]:
+    return {
+        TIME: event_time(reading_columns(table), own),
+        "_publisher": F.col("publisher"),
+        "_accepted": F.col("time_accepted"),
+        "_slot": F.col("slot"),
+        "_offset": F.col("offset"),
+        BATCH: F.lit(batch).cast("long"),
+    }
 
 
 def _value(name: str, kind: str, table: TableSettings) -> Column:
@@ -117,9 +153,9 @@ def _value(name: str, kind: str, table: TableSettings) -> Column:
         fitting = F.when(whole.between(-(2**63), 2**63 - 1), whole.cast("long"))
         return F.coalesce(fitting, F.when((F.abs(real) < 2.0**63) & (real == F.rint(real)), real.cast("long")))
     if kind == "boolean":
-        return flag(name)
+        return flag(F.lit(name))
     # A number in a column that only happens to be text is rescued, so that the counter shows the wrong type.
-    return text(name) if name == table.key or name in table.columns else written
+    return text(F.lit(name)) if name == table.key or name in table.columns else written
 
 
 def _parsed(name: str, pattern: str = _DECIMAL) -> Column:
@@ -129,13 +165,16 @@ def _parsed(name: str, pattern: str = _DECIMAL) -> Column:
 
 def _rescued(is_stored: dict[str, Column]) -> Column:
     """Return the values that no column has stored, as text by name, or null if there are none."""
-    # Counting is much cheaper than building the map. A sum of 500 terms would be nested too deeply for Spark Connect.
-    count = F.length(F.concat_ws("", *(F.when(one, "1") for one in is_stored.values())))
+    count = _count(is_stored.values())  # this is much cheaper than building the map
     sizes = [F.size(one) for one in _TYPES]
     stored = F.array_compact(F.array(*(F.when(one, F.lit(name)) for name, one in is_stored.items())))
     everything = F.map_concat(*(F.col(one).cast("map<string,string>") for one in _TYPES))
     others = F.map_filter(everything, lambda name, _: ~F.array_contains(stored, name) & ~_is_internal(name))
     return F.when(count < sum(sizes[1:], sizes[0]), F.when(F.size(others) > 0, others))
+
+
+def _count(conditions: Iterable[Column]) -> Column:
+    return joined([F.when(one, 1).otherwise(0) for one in conditions], operator.add)
 
 
 def _is_internal(name: Column) -> Column:
