@@ -17,6 +17,7 @@ import psycopg
 import pytest
 import yaml
 
+from actors.child_process import ChildProcess
 from actors.commands.admin_client import open_admin, read_status
 from actors.pipeline.places import settings_of, table_statuses
 from bench.common.brokers import command_process
@@ -28,6 +29,7 @@ from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.wire.results import DERIVED_ATTRIBUTE
 from tests import manual
+from tests.edge_broker import edge_config
 from tests.outside import needs_programs
 from tests.spark.clusters import Installation
 from tests.spark.pipeline_oracle import assert_equals_batch_run, rows_of
@@ -37,8 +39,10 @@ pytestmark = pytest.mark.slow
 
 PATIENCE_S = 120
 WEEK_S = 7 * 86_400
-VICTIMS = ("pipeline", "broker", "db", "db", "db")
-"""The database restarts fastest. A killed broker takes the pipeline with it."""
+VICTIMS = ("pipeline", "pipeline", "pipeline", "broker", "broker")
+"""A killed broker takes the pipeline with it. The database is killed once between any two of these."""
+AIMS = ("air", "air_rejected", "air", "air_1h", "air", "air_1d", "results")
+"""Each of those kills follows the next commit to one of these tables, or the start of a batch of results."""
 MEASURES = ("readings", "mean", "min", "max", "sum")
 
 
@@ -126,6 +130,35 @@ def test_up_and_run_report_a_missing_java(tmp_path, monkeypatch, is_supervised):
     asyncio.run(story())
 
 
+HANGING = """
+import pathlib, time
+from actors.pipeline import __main__ as process, loader
+
+def hang(_):
+    with pathlib.Path(__file__).with_name("starts").open("a") as starts:
+        starts.write("started\\n")
+    time.sleep(3600)
+
+process.HUNG_S, loader.Loader.run = 1.0, hang
+process.main()
+"""
+
+
+def test_a_hung_pipeline_is_restarted(tmp_path, monkeypatch, capfd):
+    (tmp_path / "hanging.py").write_text(HANGING)
+    (tmp_path / "starts").touch()
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{manual.ROOT}")
+    config, messages = edge_config(tmp_path, pipeline={"to": str(tmp_path / "lake")}), []
+
+    async def story():
+        async with ChildProcess("pipeline", ["hanging"], [config], messages.append).run():
+            await eventually(lambda: (tmp_path / "starts").read_text().count("started") > 1)
+
+    asyncio.run(story())
+    assert messages[0] == "the pipeline process has ended (exit code 1) and is started again"
+    assert "the last step was: starting Spark" in capfd.readouterr().err
+
+
 def reading(number, rng, now_s):
     """Return a reading. Some are a week late, implausible, of another type, or bring a new attribute."""
     late_s = WEEK_S + rng.uniform(0, 7200) if rng.random() < 0.1 else 0
@@ -157,14 +190,19 @@ def latest_results(config, name):
     return sorted((*window, *map(one.get, MEASURES)) for window, one in latest.items())
 
 
-async def _publishing(folder):
-    """Wait briefly until a batch of results is being published, and return whether it is."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(5):
-            while not any(json.loads(one.read_text())["pending"] for one in folder.glob("lake/_published/air*")):
-                await asyncio.sleep(0.003)
-            return True
-    return False
+async def reach(folder, aim):
+    """Wait for the next commit to a table, or until a batch of results has begun."""
+
+    def latest():
+        if aim == "results":  # a short batch may be over before it is seen
+            saved = [json.loads(one.read_text()) for one in sorted(folder.glob("lake/_published/air*"))]
+            return [one["pending"] or one["done"] for one in saved]
+        return max(one.name for one in folder.glob(f"lake/{aim}/_delta_log/[0-9]*.json"))
+
+    before = latest()
+    async with asyncio.timeout(PATIENCE_S):
+        while latest() == before:
+            await asyncio.sleep(0.01)
 
 
 async def kill_everything(folder, server, spark_url, kills):
@@ -174,7 +212,7 @@ async def kill_everything(folder, server, spark_url, kills):
     pipeline["tables"] = {"air": air | {"every": ["1h", "1d"], "publish": True}}
     output = {"segment_age_s": 0.3, "grace_s": 8}
     sections = {"client_port": {"port": unused_port()}, "output": output, "pipeline": pipeline}
-    published, is_over, killed, loaded, interrupted = 0, False, None, set(), 0
+    published, is_over, killed, loaded = 0, False, None, set()
 
     async def publish(client):
         nonlocal published
@@ -192,6 +230,15 @@ async def kill_everything(folder, server, spark_url, kills):
     def rows():
         return sum(one.rows for one in table_statuses(config))
 
+    def crash_database(delay_s):
+        time.sleep(delay_s)  # a new pipeline begins by copying what the last one has left
+        server.crash()
+        deadline_s, before = time.monotonic() + PATIENCE_S, None if loaded else rows()
+        while before is not None and rows() == before:  # the first outage lasts until the Delta tables have grown
+            assert time.monotonic() < deadline_s
+            time.sleep(0.1)
+        server.start()
+
     async with contextlib.AsyncExitStack() as stack:
         broker, address = await stack.enter_async_context(command_process("edge", str(folder), **sections))
         config = load_config(folder / "config.yaml")
@@ -200,30 +247,24 @@ async def kill_everything(folder, server, spark_url, kills):
             publishing = asyncio.create_task(publish(client))
             await eventually(lambda: copied(url, "air_1d"))
             victims = [one for _ in range(kills // len(VICTIMS) + 1) for one in rng.sample(VICTIMS, len(VICTIMS))]
-            for number, victim in enumerate(victims[:kills]):
-                if number % 5 == 0:
+            for number, victim in enumerate(victims[: kills // 2]):
+                if number % 3 == 0:
                     with contextlib.suppress(KittiwakeError):  # the last change may still be running
-                        await open_admin(config).scale(exit_points=1 + (number // 5 + 1) % 3, wait=False)
-                if victim != "db":
-                    pid = await eventually(working_pid)
-                if victim != "db" and rng.random() < 0.5:
-                    interrupted += await _publishing(folder)
-                    await asyncio.sleep(rng.uniform(0, 0.03))
-                else:
-                    await asyncio.sleep(rng.uniform(0, 0.3 if victim == "db" else 2))
+                        await open_admin(config).scale(exit_points=1 + (number // 3 + 1) % 3, wait=False)
+                pid = await eventually(working_pid)
+                outage = asyncio.create_task(asyncio.to_thread(crash_database, rng.uniform(0, 0.5)))
+                if not loaded:
+                    await outage
+                await reach(folder, AIMS[number % len(AIMS)])
+                await asyncio.sleep(rng.choice([0, rng.uniform(0, 0.03), rng.uniform(0, 0.5)]))
                 if victim == "pipeline":
                     os.kill(killed := pid, signal.SIGKILL)
-                elif victim == "broker":
+                else:
                     broker.kill()
                     await stack.aclose()
                     broker, _ = await stack.enter_async_context(command_process("edge", str(folder), **sections))
-                else:
-                    await asyncio.to_thread(server.crash)
-                    if not loaded:  # the first outage lasts until the Delta tables have grown
-                        before = rows()
-                        await eventually(lambda before=before: rows() > before)
-                    await asyncio.to_thread(server.start)
-                    loaded.add(await asyncio.to_thread(rows))
+                await outage
+                loaded.add(await asyncio.to_thread(rows))
             is_over = True
             await publishing
 
@@ -243,10 +284,10 @@ async def kill_everything(folder, server, spark_url, kills):
     results = Counter(tuple(map(one.get, identity)) for one in everything if "n" not in one)
     assert set(results.values()) == {1}
     assert len(log.slots()) > 1
+    assert len(loaded) >= kills // 4
     print(
         f"{kills} kills, {published:,} readings, {len(results):,} results, {len(log.segments())} segments in "
-        f"{len(log.slots())} slots; the table had {len(loaded)} different sizes, "
-        f"and {interrupted} kills were aimed at a batch of results"
+        f"{len(log.slots())} slots; the table had {len(loaded)} different sizes"
     )
 
 
