@@ -1,0 +1,43 @@
+"""A detached cluster runs the pipeline beside its coordinator."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+
+import pytest
+
+from tests.live.ray_nodes import ray_cluster
+from tests.live.test_detached import Machine, settings_for
+from tests.live.test_nodes import pytestmark  # noqa: F401
+from tests.spark.pipeline_oracle import rows_of
+from tests.spark.test_pipeline_service import children, eventually, is_gone
+
+
+@pytest.mark.slow
+def test_the_pipeline_of_a_detached_cluster_moves_with_the_coordinator(store_url, tmp_path):
+    def status(has_progress):
+        found = machine.status()
+        return found if found.get("pipeline") and has_progress(found["pipeline"]) else None
+
+    def loaded(rows):
+        machine.run("pub", json.dumps({"no2": rows}))
+        found = asyncio.run(eventually(lambda: status(lambda one: [t["rows"] for t in one["tables"]] == [rows])))
+        return found["coordinator"]["pid"], [found["pipeline"]["pid"], *children(found["pipeline"]["pid"])]
+
+    with ray_cluster(head_cpus=1, workers=0) as cluster:
+        own = {"output": {"path": str(tmp_path / "log"), "segment_age_s": 0.5}, "web": {"enabled": False}}
+        own["pipeline"] = {"to": str(tmp_path / "lake")}
+        machine = Machine(tmp_path / "one", settings_for(cluster, store_url) | own)
+        machine.run("up", "--detach")
+        try:
+            coordinator, first = loaded(1)
+            os.kill(coordinator, signal.SIGKILL)
+            asyncio.run(eventually(lambda: status(lambda one: one["pid"] not in (None, 0, first[0]))))
+            _, second = loaded(2)
+        finally:
+            machine.run("stop")
+        asyncio.run(eventually(lambda: all(map(is_gone, first + second))))
+    assert sorted(one["no2"] for one in rows_of(tmp_path / "lake", "readings")) == [1, 2]
