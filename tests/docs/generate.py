@@ -255,7 +255,11 @@ TOPICS = {
         Topic("output", "Matched output", "kittiwake output"),
     ),
     "reference/configuration.md": (
-        Topic("cluster", "Cluster settings", "Top level|layers|processes|ray|store|lanes.*|flow|timing|transitions|metrics|log"),
+        Topic(
+            "cluster",
+            "Cluster settings",
+            "Top level|layers|processes|ray|store|lanes.*|flow|timing|transitions|metrics|log",
+        ),
         Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
         Topic("storage", "Storage settings", "durable|valid|output"),
         Topic("sinks", "Sink settings", "sinks|`sinks"),
