@@ -62,7 +62,7 @@ class Inbox:
 
     Args:
         handle: Passes an event to the slice, with the current value of `perf_counter_ns`.
-        end_turn: Tells the slice that its input has ended.
+        end_turn: Called when the queued events have been passed on.
         tick: Gives the slice the tick that its timer has missed.
         accept: Opens the slice's end of a direct link, given the caller and the two directions (outgoing first).
             Returns False if the caller has been replaced.
