@@ -20,6 +20,7 @@ CHUNK_S = 1200
 LINES_SHOWN = 30
 RELEASE_TESTS = "tests/live/test_releases.py"
 START_TESTS = "tests/live/test_ready.py"
+SPARK_TESTS = "tests/spark"
 
 
 class Simulator(NamedTuple):
@@ -92,7 +93,10 @@ def run_releases() -> bool:
 
 PARTS = {
     "seeds": run_seeds,
-    "slow": lambda _: run_pytest("-m", "slow", "--ignore", RELEASE_TESTS, "--ignore", START_TESTS),
+    "slow": lambda _: run_pytest(
+        "-m", "slow", *(f"--ignore={one}" for one in (RELEASE_TESTS, START_TESTS, SPARK_TESTS))
+    ),
+    "spark": lambda _: run_pytest("-m", "slow", SPARK_TESTS),
     "starts": lambda _: run_pytest("-m", "slow", START_TESTS),
     "releases": lambda _: run_releases(),
 }
@@ -102,7 +106,7 @@ PARTS = {
 @click.argument("parts", nargs=-1, type=click.Choice(list(PARTS)))
 @click.option("--first", type=int, default=lambda: random.randrange(10**6, 10**9), help="The first seed; else random.")
 def main(parts: tuple[str, ...], first: int) -> None:
-    """Run the named parts, or all: fresh seeds, the slow tests, repeated first starts, and earlier releases."""
+    """Run the named parts, or all: fresh seeds, the slow tests, Spark, repeated first starts, and earlier releases."""
     results = []
     for part in parts or PARTS:
         began = time.monotonic()
