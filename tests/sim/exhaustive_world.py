@@ -170,7 +170,7 @@ class Graph:
         make: Callable[[], Role] = lambda: Role(peer, join, make_machine(peer, join.incarnation, config), config)  # noqa: E731
         return Handle(self.pool, self.pool.root(key, make))
 
-    def _coordinator(self, config: Config, *disk: Any) -> Handle:
+    def _coordinator(self, config: Config, *disk: Any, **_) -> Handle:
         if not disk or disk[0] is None:
             return Handle(self.pool, self.pool.root("coordinator", lambda: Coordinator(config)))
         memory, history = encode_state(disk[0]), [encode_operation(one) for one in disk[1]]
