@@ -226,14 +226,14 @@ def _taken(config: Config) -> tuple[str, float] | None:
 
 
 def _is_free(host: str, port: int) -> OSError | None:
-    """Return None if the port is free, otherwise the error from listening on it."""
+    """Return None if the port is free, otherwise the error from binding it."""
     try:
         family, kind, protocol, _, address = addresses_of(host, port)[0]
         with socket.socket(family, kind, protocol) as probe:
             # Match the real server, which also sets this option to ignore connections in TIME_WAIT.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            # Binding fails if another socket listens. The probe must not listen, or a client could connect to it.
             probe.bind(address)
-            probe.listen(1)  # several sockets may bind to a port, only one may listen
     except OSError as error:
         return error
     return None
