@@ -346,7 +346,8 @@ class Shell:
         if self._ticker is not None and not self.is_stopped:
             self._ticker.cancel()
             self._tick()
-            self._drain()
+            if self._drain_due:  # the event loop would run it only after the reads
+                self._drain()
 
     def _drain_soon(self) -> None:
         if not self._drain_due:

@@ -5,9 +5,10 @@ import gc
 import weakref
 from unittest.mock import Mock
 
+from actors.runtime.handover import Handover
 from actors.runtime.lanes import Lanes
 from actors.runtime.transport import Identity
-from cluster.messages import ACCESS_POINT, MATCHER, Member
+from cluster.messages import ACCESS_POINT, MATCHER, Delivered, Member
 
 
 def test_the_messages_for_a_dead_peer_are_freed_without_a_garbage_collection():
@@ -15,11 +16,12 @@ def test_the_messages_for_a_dead_peer_are_freed_without_a_garbage_collection():
         raise ConnectionRefusedError
 
     async def play():
-        lanes = Lanes(Identity(ACCESS_POINT, 0, 1), b"secret", Mock(is_stopped=False), turn_ns=None, ack_every_ms=10)
+        own, owner = Identity(ACCESS_POINT, 0, 1), Mock(is_stopped=False)
+        lanes = Lanes(own, b"secret", owner, turn_ns=None, ack_every_ms=10, handover=Handover())
         lanes._sockets.connect = refuse
         member = Member(MATCHER, 0, 2, "127.0.0.1", 0)
         lanes.connect(member)
-        lanes.send(member.peer, b"unacknowledged")
+        lanes.send(member.peer, Delivered([1]))
         link = weakref.ref(lanes.links[member.peer])
         await asyncio.sleep(0)
         lanes.disconnect(member)
