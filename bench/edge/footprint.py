@@ -46,7 +46,9 @@ CPU_S = 1.0
 async def measure(
     command: str, idle_s: float, window_s: float = CPU_S, checkout: Path | None = None, **sections: Any
 ) -> dict[str, float]:
-    sections |= {"output": msgspec.to_builtins(LOCAL_OUTPUT), "web": {"port": 0}} if command == "up" else {}
+    defaults = msgspec.to_builtins(type(LOCAL_OUTPUT)())  # left out, because an older checkout may not accept them
+    output = {key: value for key, value in msgspec.to_builtins(LOCAL_OUTPUT).items() if value != defaults[key]}
+    sections |= {"output": output, "web": {"port": 0}} if command == "up" else {}
     with tempfile.TemporaryDirectory(prefix="kittiwake-footprint-") as directory:
         began_s = time.monotonic()
         async with command_process(command, directory, checkout, **sections) as (process, url):
