@@ -13,8 +13,8 @@ from cluster.errors import KittiwakeError
 if TYPE_CHECKING:
     from cluster.admin import Admin
 
-EAGER = ProcessSettings(busy_cores=0.1, split_after_s=0.5)
-"""The demo's load lasts only seconds, and its clients take most of a small machine. The defaults would not split."""
+EAGER = ProcessSettings(busy_cores=0.015, split_after_s=0.5)
+"""The demo's full load can end before the first metric report, so even its slow last readings must count as busy."""
 JOINS, LEAVES = 0.3, 0.65
 """The shares of the readings after which a matcher is added, and removed again."""
 POLL_S = 0.1
