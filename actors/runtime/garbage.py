@@ -16,7 +16,7 @@ The middle generation is emptied at every other collection, so it never holds th
 collection follows once the process has gained 40 million objects.
 """
 IDLE_AFTER = 5
-"""The number of collections of the middle generation after which a full collection is worth an idle moment."""
+"""An idle process runs a full garbage collection once it has collected the middle generation this many times."""
 IDLE_BLOCKS = 2_000_000
 """The most memory blocks with which an idle process collects fully. More would delay its next heartbeat too long."""
 

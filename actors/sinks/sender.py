@@ -121,7 +121,7 @@ class WebhookSender:
         except OSError as error:
             if not response.status:  # otherwise only the body is incomplete, and the status decides
                 cause = f"no response within {self._timeout_s:g} s" if isinstance(error, TimeoutError) else error
-                # If the server answers a probe, it is up, and this request may be what made it close the connection.
+                # A server that answers a probe is running, so the request itself may have caused the failure.
                 is_suspect = isinstance(error, UnansweredError) and await self._probe(url) not in (0, *UNAVAILABLE)
                 raise (SuspectError if is_suspect else DeliveryError)(f"{url.host}:{url.port}: {cause}") from error
         status, text = response.status, response.body

@@ -120,7 +120,7 @@ class Turns:
         except Refusal as refusal:
             self._connections.refuse(connection, refusal.bye)
             return
-        # The connection was closed above, as by a Goodbye, and must not be scheduled again.
+        # A frame such as Goodbye has closed the connection, so the connection must not be scheduled again.
         if connection.session is None and number not in self._open:
             return
         if connection.allowance < REFILL_BELOW_US:

@@ -180,7 +180,7 @@ class ValidIndex:
         if len(tests) > 1:
             tests.sort(key=_size)
         fewest = _size(tests[0]) if tests else self._count
-        # The new index serves later searches. This one continues without it.
+        # An index that is created here helps only later searches. The current search does not wait for it.
         if unindexed and fewest > FEW:
             self._build(unindexed, now_ms)
         clause = [alternatives[0] for alternatives in tests if len(alternatives) == 1]
