@@ -72,7 +72,7 @@ class Outbox:
     def take(self, entries: Sequence[Entry]) -> None:
         state = self.state
         rows = [
-            Waiting(place, entry.reading.key or None, _encode(entry))
+            Waiting(place, entry.reading.stored_key or None, _encode(entry))
             for place, entry in enumerate(entries, state.last_place + 1)
         ]
         self.store.append(rows)

@@ -40,6 +40,13 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
         """Whether the reading removes the retained reading under its key, as an empty retained MQTT message does."""
         return bool(self.key) and not self.valid_for_ms
 
+    @property
+    def stored_key(self) -> str:
+        """The key of the reading in the outbox. A valid publication without a key gets one that no other has."""
+        if self.key or not self.valid_for_ms:
+            return self.key
+        return f"\x01{self.instance} {self.sequence} {self.publisher}"
+
 
 class Leaves(msgspec.Struct, gc=False):
     """The privacy rules let a reading leave in this form."""

@@ -71,7 +71,7 @@ class RetainedValues:
         if self._is_lost:
             # Otherwise a value that breaks the connection would return for ever if each break ends the session.
             unanswered = (one for one in numbered if one.sequence > destination.acknowledged)
-            self._store.delete_fingerprints({decode_entry(one.entry).reading.key for one in unanswered})
+            self._store.delete_fingerprints({decode_entry(one.entry).reading.stored_key for one in unanswered})
         self._record = peer, self._is_lost or self._source.owes_retained
         if self._record != self._saved:
             self._store.save(_RECORD, msgspec.msgpack.encode(self._record))
@@ -101,7 +101,7 @@ class RetainedValues:
             reading = incoming(arrival)
             if not reading:
                 continue
-            if (reading.key or hides_retained) and not self._is_new(reading, running_us, arrival.is_replay):
+            if (reading.stored_key or hides_retained) and not self._is_new(reading, running_us, arrival.is_replay):
                 continue
             if READINGS not in reading.attributes:
                 yield reading
@@ -111,10 +111,10 @@ class RetainedValues:
             yield from filter(None, (incoming(replace(arrival, publication=one)) for one in parts))
 
     def _is_new(self, reading: Reading, running_us: int, is_replay: bool = False) -> bool:
-        own_key = reading.key or retained_key(reading.attributes[TOPIC])
+        own_key = reading.stored_key or retained_key(reading.attributes[TOPIC])
         former = self._store.retained(key := TAKEN_PREFIX + own_key)
         is_live = former is None or former.startswith(_LIVE)
-        if not (reading.key or is_live) and reading.content is not None and not reading.content.payload:
+        if not (reading.stored_key or is_live) and reading.content is not None and not reading.content.payload:
             # This is all that MQTT 3.1.1 shows of a withdrawal. If it was none, the next replay restores the value.
             reading.key = own_key
         if reading.is_withdrawal:
@@ -125,7 +125,7 @@ class RetainedValues:
             self._store.set_retained(key, _LIVE, running_us + _WITHDRAWN_US)
             return True
         fingerprint = self._fingerprint(reading)
-        if reading.key:
+        if reading.stored_key:
             until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
             known, _, last = (former or "").removeprefix(_LIVE).partition("#")
             # A replay repeats every reading of a split message, and the fingerprint is that of the last.

@@ -53,7 +53,7 @@ class Waiting(NamedTuple):
     place: int
     """Its place in the order of arrival."""
     key: str | None
-    """Its replacing key, unless a later reading with the same key has arrived."""
+    """Its `Reading.stored_key`, unless a later reading with the same key has arrived."""
     entry: bytes
 
 

@@ -110,3 +110,26 @@ def test_the_values_of_a_full_mqtt_message_give_way_to_the_stamps(name):
     site.run()
     [got] = site.reader.received
     assert (len(got), got["station"], got["edge.publisher"], got[name.format(250)]) == (256, "a", "sensor", 250)
+
+
+def test_a_valid_publication_without_a_key_crosses_once_if_the_process_dies_while_it_requests_the_values():
+    site = Site()
+    site.sensor.publish({"n": 0}, 3_600_000)
+    site.run()
+    site.process.restart()
+    site.process.machine.source.request_retained()  # as if the first start had not saved the confirmation
+    site.run(3)
+    assert [one["n"] for one in site.reader.received] == [0]
+
+
+def test_valid_publications_without_a_key_reach_a_rebuilt_destination_once():
+    site = Site()
+    site.sensor.publish({"n": 0}, 3_600_000)
+    site.run()
+    site.process.cut()
+    site.sensor.publish({"n": 1}, 3_600_000)
+    site.process.upstream = site.city = Broker(site.clock, "rebuilt")
+    site.clients[1] = site.reader = Subscriber(site.city, "reader", "true")
+    site.run()
+    site.reconnect()
+    assert sorted(one["n"] for one in site.reader.received) == [0, 1]
