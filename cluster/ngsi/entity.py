@@ -26,12 +26,13 @@ _OPERATORS: Final = frozenset(
 )
 
 
-class Metadata(msgspec.Struct, frozen=True):
+# JSON values have no cycles. Tracking every stored attribute would make full collections pause the server.
+class Metadata(msgspec.Struct, frozen=True, gc=False):
     type: str
     value: Any
 
 
-class Attribute(msgspec.Struct, frozen=True, omit_defaults=True):
+class Attribute(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """An attribute of an entity. The times are in Unix microseconds, and are 0 until the attribute is stored."""
 
     type: str

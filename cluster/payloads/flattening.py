@@ -10,6 +10,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from operator import length_hint
 from typing import Any, Final
 
 from cluster.payloads.decoded import CUT, Value
@@ -118,8 +119,9 @@ class Collector:
             elif name in found or name == "topic" or name < "\1":
                 self.skip(name, "under a name that is taken or reserved")
             elif self.cut > _CUTS_EXAMINED and len(found) >= capacity and self.copies is None:
-                # Counting the rest also exhausts `members`, which ends the loop. A traced read needs every name.
-                self.skip(prefix, count=1 + sum(1 for _ in members))
+                # The rest is only counted, and a dict knows how much is left. A traced read needs every name.
+                self.skip(prefix, count=1 + (length_hint(members) or sum(1 for _ in members)))
+                return
             else:
                 # A string that is merely too long is reported as exceeding a limit, not as broken.
                 is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)

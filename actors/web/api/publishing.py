@@ -84,7 +84,7 @@ class Publishing:
         return await self._message(caller, "", request.match_info["topic"], content, given)
 
     async def things_stack(self, _: web.Request, caller: Caller, given: AckParameters, body: bytes) -> Published | None:
-        event = _event_in(body, "The Things Stack")
+        event = await _event_in(body, "The Things Stack")
         application = _level(event, "end_device_ids.application_ids.application_id")
         topic = f"v3/{application}/devices/{_level(event, 'end_device_ids.device_id')}/up"
         if "uplink_message" not in event:
@@ -94,7 +94,7 @@ class Publishing:
     async def chirpstack(
         self, _: web.Request, caller: Caller, given: ChirpStackParameters, body: bytes
     ) -> Published | None:
-        event = _event_in(body, "ChirpStack")
+        event = await _event_in(body, "ChirpStack")
         if given.event != "up":
             return None
         application, device = _level(event, "deviceInfo.applicationId"), _level(event, "deviceInfo.devEui")
@@ -247,11 +247,12 @@ def _json_in(data: bytes, where: str) -> Any:
         raise HttpError(400, "malformed", f"{where} is nested too deeply") from None
 
 
-def _event_in(body: bytes, server: str) -> dict[str, Any]:
+async def _event_in(body: bytes, server: str) -> dict[str, Any]:
     if not body.lstrip().startswith(b"{"):
         raise HttpError(400, "malformed", f"the body is not a JSON object; choose the format JSON in {server}")
     check_containers(body)
     event: dict[str, Any] = _json_in(body, "the body")
+    await asyncio.sleep(0)  # the payload's reader decodes the body again
     return event
 
 
