@@ -220,13 +220,21 @@ def test_of_two_processes_one_commits_and_the_other_reports_it(lake):
 
 
 @pytest.mark.slow
-def test_compaction_of_the_log_during_a_round(lake, monkeypatch):
+def test_a_batch_that_compaction_interrupts_is_repeated_without_the_newer_rows(lake, monkeypatch):
     lake.publish({"no2": 1})
     lake.publish({"no2": 2})
     split = rounds.typed.split
-    monkeypatch.setattr(rounds.typed, "split", lambda *given: compact(lake.log, 0) or split(*given))
+
+    def interrupted(*given):
+        if lake.count == 2:
+            compact(lake.log, 0)
+            lake.publish({"no2": 3})
+        return split(*given)
+
+    monkeypatch.setattr(rounds.typed, "split", interrupted)
     lake.start()
-    assert lake.run().rows == 2
+    status = lake.run()
+    assert (status.rows, status.lag_rows) == (2, 1)
 
 
 @pytest.mark.slow

@@ -139,7 +139,16 @@ class Pipeline:
         _, offsets = position(table.state, view_of(self.log, table.state))
         if any(offsets.get(slot, 0) > there.next for slot, there in self.log.slots().items()):
             self.log.refresh()  # another process may have loaded rows that were committed during this round
-        batch, found, files = replanning(self.log, lambda: self._write_batch(storage, table, settings))
+        rows_max = self._batch_rows
+
+        def write() -> tuple[Batch, Columns, list[DataFile]]:
+            # A repeated batch does not grow. It would again end in the newest segments, which compaction deletes first.
+            nonlocal rows_max
+            planned = next_batch(table.state, view_of(self.log, table.state), rows_max, time.time())
+            rows_max = planned.rows or rows_max
+            return self._write_batch(storage, table, settings, planned)
+
+        batch, found, files = replanning(self.log, write)
         if batch.state == table.state:
             return
         table.add_columns(found)
@@ -152,10 +161,9 @@ class Pipeline:
         self._commit_rejected(table, settings)
 
     def _write_batch(
-        self, storage: SparkStorage, table: Table, settings: TableSettings
+        self, storage: SparkStorage, table: Table, settings: TableSettings, batch: Batch
     ) -> tuple[Batch, Columns, list[DataFile]]:
-        """Write the next batch's files, and return them with the state and the columns to commit."""
-        batch = next_batch(table.state, view_of(self.log, table.state), self._batch_rows, time.time())
+        """Write a batch's files, and return them with the state and the columns to commit."""
         if not batch.ranges:
             return batch, table.columns, []
         self._begin(f"table {table.name}: loading {batch.rows:,} rows")
