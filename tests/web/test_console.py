@@ -11,7 +11,7 @@ from actors.storage.users_file import write_users
 from actors.web.console import publications, trying
 from actors.web.console.key import new_key
 from actors.web.console.overview import cluster_screen, sample_of, size_screen
-from actors.web.console.watch import SharedAnswers
+from actors.web.console.sharing import SharedAnswers
 from autoscaler.controller import Entry
 from autoscaler.decision import Decision, LayerDecision
 from cluster.health import broker_faults
@@ -76,7 +76,7 @@ async def test_the_key_has_a_header_of_its_own_and_leaves_authorization_to_a_pro
             assert "WWW-Authenticate" not in answer.headers
 
 
-async def test_a_login_needs_the_role_operator_and_ends_with_it(tmp_path, monkeypatch):
+async def test_a_login_follows_its_role_and_ends_with_its_user(tmp_path, monkeypatch):
     set_users(tmp_path)
     async with console_of(tmp_path) as console:
 
@@ -85,14 +85,19 @@ async def test_a_login_needs_the_role_operator_and_ends_with_it(tmp_path, monkey
             return answer.get("token") or answer["error"]
 
         assert await log_in("nobody", status=401) == await log_in(password="wrong", status=401)
-        assert "role operator" in await log_in("office", "eciffo", 401)
         other_secret = {"secrets": [str(stored_password("a chosen one", bytes(16)))]}
-        for change in ({"role": "reader"}, {"receive": "public == true"}, {"disabled": True}, other_secret):
+        for change, status in [
+            ({"role": "reader"}, 403),
+            ({"receive": "public == true"}, 403),
+            ({"receive": "none"}, 401),
+            ({"disabled": True}, 401),
+            (other_secret, 401),
+        ]:
             set_users(tmp_path)
             token = await log_in()
             assert (await console.ask("about", token=token))["user"] == "boss"
             set_users(tmp_path, **change)
-            await console.ask("status", 401, token)
+            await console.ask("overview", status, token)
         token = await log_in(password="a chosen one")
         await console.ask("logout", token=token)
         await console.ask("status", 401, token)

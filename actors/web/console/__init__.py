@@ -1,8 +1,12 @@
-"""The operators' read-only console at `/cluster`.
+"""The console at `/cluster`, where operators and customers run their fleet.
 
     routes        the console's HTTP API
-    key, access   authentication, by the console key or as a user with the role `operator`
+    requests      how a screen declares its requests, and the guard for changes
+    key, access   authentication, by the console key or as a user, and what the caller may do
+    sharing       shares answers and subscriptions among the open consoles
     watch         polls the coordinator once for all open consoles, and keeps an hour of samples
+    devices       the Devices screen
+    alarms        the Alarms screen
     overview      builds the Cluster and Size screens
     rates         averages the rates on those screens, so that the layers agree
     publications  reads recent publications from the matched output

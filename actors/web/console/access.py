@@ -1,4 +1,4 @@
-"""Authenticates console requests, by the console's secret key or as a user with the role `operator`.
+"""Authenticates console requests, by the console's secret key or as a user, and says what the caller may do.
 
 A login returns a session token, which the page sends in a header. A cookie would leak to other local users' servers,
 because browsers send cookies to every port of a host.
@@ -7,37 +7,102 @@ because browsers send cookies to every port of a host.
 from __future__ import annotations
 
 import hmac
-from typing import Final
+import secrets
+from collections.abc import Hashable
+from dataclasses import dataclass
+from typing import Any, Final
 
+from actors.connecting import internal_client
 from actors.web.console.key import read_key
 from actors.web.sessions import AccessDenied, Session, Sessions
-from actors.web.users import KnownUsers
-from cluster.config import Config
-from cluster.errors import RefusedError
-from cluster.users.gate import Gate, LoggedIn, LoginRequest
+from actors.web.site import Site
+from actors.web.users import KnownUsers, Visitor
+from cluster.client import Client
+from cluster.errors import KittiwakeError, RefusedError
+from cluster.users.gate import WRONG, Gate, LoggedIn, LoginRequest
+from cluster.users.names import INTERNAL_USER
+from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 ROLE: Final = "operator"
+
+
+class Forbidden(KittiwakeError):
+    """The caller is known, but may not make this request."""
+
+
+@dataclass(slots=True)
+class Caller:
+    """Who makes a request: a logged-in user, or the holder of the console key, who may do everything."""
+
+    site: Site
+    users: KnownUsers
+    session: Session | None
+    """None for the console key."""
+    has_users: bool
+
+    @property
+    def name(self) -> str:
+        return "the console key" if self.session is None else self.session.user
+
+    @property
+    def permission(self) -> Permission:
+        return EVERYTHING_ALLOWED if self.session is None else self.session.login.permission
+
+    @property
+    def is_operator(self) -> bool:
+        """Whether the caller may see the whole cluster, with the clients, sinks and errors of all tenants."""
+        return self.session is None or _is_operator(self.permission)
+
+    @property
+    def may_operate(self) -> bool:
+        """Whether the caller may also send data to the cluster's destinations."""
+        return self.is_operator and self.permission.unrestricted_publish
+
+    @property
+    def scope(self) -> Hashable:
+        """A key for cached answers. It differs between users, and changes with a user's permission."""
+        one, guest = self.permission, self.session and self.session.login.guest
+        return self.has_users, one.user, one.identity, guest, one.role, one.receives, one.past, one.defines
+
+    @property
+    def visitor(self) -> Visitor:
+        """The caller, for the parts that the console shares with the map."""
+        if self.session is None:
+            return Visitor(self.users, INTERNAL_USER, is_logged_in=True)
+        return Visitor(self.users, self.session.user, self.session.login.guest, is_logged_in=True)
+
+    def connect(self, **options: Any) -> Client:
+        """Return a client with the caller's permission, which the cluster enforces. `options` are those of `Client`."""
+        name = f"console-{secrets.token_hex(4)}"
+        if self.session is not None:
+            return self.site.connect(client_id=f"/{name}", user=self.name, password=self._password, **options)
+        if self.has_users:
+            return internal_client(self.site.config, name, **options)
+        return self.site.connect(client_id=name, **options)
+
+    async def _password(self) -> str:
+        assert self.session is not None, "only logins have a password"
+        return self.session.request.password
 
 
 class Access:
     """Validates the console key, logins and session tokens."""
 
-    def __init__(self, config: Config) -> None:
-        self._config = config
-        self._users = KnownUsers(config)
-        self._sessions = Sessions(self._users, _require_operator)
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._users = KnownUsers(site.config)
+        self._sessions = Sessions(self._users, self._authorise)
 
     async def gate(self) -> Gate:
         return await self._users.gate()
 
-    async def admit(self, token: str) -> Session | None:
-        """Validate a token and return its session, or None if it is the console key. Raises AccessDenied."""
-        key = read_key(self._config)
-        if key is not None and token.isascii() and hmac.compare_digest(token, key):
-            return None
-        if (session := await self._sessions.find(token)) is None:
+    async def admit(self, token: str) -> Caller:
+        """Return who holds a token or the key. Raises AccessDenied."""
+        key, session = read_key(self._site.config), None
+        is_key = key is not None and token.isascii() and hmac.compare_digest(token, key)
+        if not is_key and (session := await self._sessions.find(token)) is None:
             raise AccessDenied("the key is wrong or of an earlier start, or the login has ended")
-        return session
+        return Caller(self._site, self._users, session, session is not None or not (await self.gate()).is_open)
 
     async def log_in(self, user: str, password: str, address: str) -> str:
         """Log a user in and return a new token. Raises AccessDenied."""
@@ -51,7 +116,14 @@ class Access:
     def log_out(self, token: str) -> None:
         self._sessions.log_out(token)
 
+    def _authorise(self, login: LoggedIn) -> None:
+        if login.is_anonymous:
+            raise AccessDenied(WRONG)
+        if not login.permission.receive_form:
+            raise AccessDenied("this user's role receives nothing, so the console has nothing to show")
+        if self._site.config.web.login == "none" and not _is_operator(login.permission):
+            raise AccessDenied(f"web.login is `none`, so the console needs the role {ROLE} with `receive: all`")
 
-def _require_operator(login: LoggedIn) -> None:
-    if login.permission.role != ROLE or not login.permission.unrestricted_receive:
-        raise AccessDenied(f"the console shows every publication, so it needs the role {ROLE} with `receive: all`")
+
+def _is_operator(permission: Permission) -> bool:
+    return permission.role == ROLE and permission.unrestricted_receive

@@ -4,8 +4,8 @@ The page sends the token as `X-Kittiwake-Token`, which leaves `Authorization` fr
 callers may use `Authorization: Bearer`.
 
 The page polls only after the previous response and while it is visible, so a slow browser causes no queueing. Errors
-are `{"error": ...}` with status 400 (bad request), 401 (bad token) or 503 (cluster unavailable). With
-`X-Kittiwake-Token`, a bad token gets 403, because a browser would take 401 as a rejection of the proxy's password.
+are `{"error": ...}` with status 400 (bad request), 401 (bad token), 403 (not permitted) or 503 (cluster unavailable).
+With `X-Kittiwake-Token`, a bad token gets 403, because a browser would take 401 as a rejection of the proxy's password.
 """
 
 from __future__ import annotations
@@ -15,28 +15,29 @@ import contextlib
 import secrets
 import shlex
 from collections.abc import AsyncIterator
-from typing import Annotated, Final, Literal, TypeVar
+from functools import partial
+from typing import Annotated, Final, Literal
 
 import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from actors.commands.admin_client import open_admin
 from actors.startup.run_files import running
 from actors.web.console import trying, why
-from actors.web.console.access import Access
+from actors.web.console.access import Access, Caller, Forbidden
+from actors.web.console.alarms import AlarmsScreen
+from actors.web.console.devices import DevicesScreen
 from actors.web.console.publications import SeenPublication, read_row
-from actors.web.console.watch import ClusterWatch, SharedAnswers
+from actors.web.console.requests import Body, Name, Route, body_of, require_operator
+from actors.web.console.watch import ClusterWatch, error_text
 from actors.web.guard import visitor_address
-from actors.web.sessions import AccessDenied, Session
+from actors.web.sessions import AccessDenied
 from actors.web.site import Site
-from cluster.admin import Admin, Document
-from cluster.errors import FilterError, KittiwakeError, RejectedError
+from cluster.admin import Document
+from cluster.errors import FilterError, KittiwakeError, NotPermittedError, RejectedError
 from cluster.messages.ids import SUBSCRIPTION_MASK
 from cluster.users.names import prefix_of
 
-T = TypeVar("T")
-Name = Annotated[str, Meta(max_length=256)]
 Offset = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 RECIPIENTS_SHOWN: Final = 100
@@ -46,26 +47,26 @@ TOKEN_HEADER: Final = "X-Kittiwake-Token"
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
-class _Login(msgspec.Struct, forbid_unknown_fields=True):
+class _Login(Body):
     user: Name
     password: str
 
 
-class _Clients(msgspec.Struct, forbid_unknown_fields=True):
+class _Clients(Body):
     prefix: Name = ""
     order: Literal["waiting", "dropped", "rate", "name"] = "waiting"
 
 
-class _Try(msgspec.Struct, forbid_unknown_fields=True):
+class _Try(Body):
     text: str
 
 
-class _Find(msgspec.Struct, forbid_unknown_fields=True):
+class _Find(Body):
     text: str = ""
-    before: dict[int, Offset] = {}
+    before: dict[int, Offset] = msgspec.field(default_factory=dict)
 
 
-class _Why(msgspec.Struct, forbid_unknown_fields=True):
+class _Why(Body):
     """The body of a request to explain why a publication was or was not delivered.
 
     The publication is a `row` of the output log or a pasted `line`. The subscriber is optional.
@@ -81,7 +82,7 @@ def install(app: web.Application, site: Site) -> None:
     """Add the console's routes, if the cluster's data directory is on this machine."""
     if site.local:
         console = _Console(site)
-        app.cleanup_ctx.append(console.recording)
+        app.cleanup_ctx.append(console.running)
         app.router.add_get("/cluster", console.page)
         app.router.add_post("/cluster/{name}", console.answer)
 
@@ -90,116 +91,111 @@ class _Console:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._config = site.config
-        self._access = Access(site.config)
-        self._watch = ClusterWatch(self._admin)
-        self._answers = SharedAnswers()
+        self._access = Access(site)
+        watch = self._watch = ClusterWatch(site)
         self._listeners = asyncio.Semaphore(LISTENERS_MAX)
+        self._devices, self._alarms = DevicesScreen(site, watch), AlarmsScreen(site, watch)
+        self._routes = {
+            "about": Route(self._about, for_all=True),
+            "status": Route(self._status, for_all=True),
+            "overview": Route(lambda *_: watch.cluster()),
+            "size": Route(lambda *_: watch.size()),
+            "clients": Route(lambda _, asked: watch.clients(asked.prefix, asked.order), _Clients),
+            "payloads": Route(lambda *_: watch.payloads()),
+            "try": Route(lambda _, asked: trying.tried(asked.text, site.config, self._sample), _Try),
+            "find": Route(lambda _, asked: why.find(asked.text, asked.before, site.config), _Find),
+            "why": Route(self._why, _Why),
+            **self._devices.routes,
+            **self._alarms.routes,
+        }
 
-    def _admin(self) -> Admin:
-        return self._site.admin or open_admin(self._config)
-
-    async def recording(self, _: web.Application) -> AsyncIterator[None]:
-        task = asyncio.create_task(self._watch.record())
+    async def running(self, _: web.Application) -> AsyncIterator[None]:
+        tasks = [asyncio.create_task(part.run()) for part in (self._watch, self._devices, self._alarms)]
         yield
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
+        for task in tasks:
+            task.cancel()
+        for task in tasks:
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
 
     async def page(self, request: web.Request) -> web.Response:
         return self._site.files.page(request, "cluster.html")
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
-        name = request.match_info["name"]
+        name, caller = request.match_info["name"], None
         try:
             if name == "login":
-                credentials, address = await _body(request, _Login), visitor_address(request, self._config.web)
+                credentials, address = await body_of(request, _Login), visitor_address(request, self._config.web)
                 return _json({"token": await self._access.log_in(credentials.user, credentials.password, address)})
-            login = await self._access.admit(_token(request))
+            caller = await self._access.admit(_token(request))
+            if name == "logout":
+                self._access.log_out(_token(request))
+                return _json({})
             if name == "listen":
-                return await self._listen(request, login)
-            return _json(await self._document(name, request, login))
+                return await self._listen(request, caller)
+            if name not in self._routes:
+                raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
+            return _json(await self._routes[name].serve(request, caller))
         except AccessDenied as error:
             status = 403 if TOKEN_HEADER in request.headers else 401
             return _json({"error": str(error), "users": not (await self._access.gate()).is_open}, status)
         except FilterError as error:
             return _json({"error": error.reason, "position": error.position}, 400)
-        except (msgspec.DecodeError, UnicodeDecodeError, RejectedError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return _json({"error": str(error)}, 400)
         except (KittiwakeError, OSError) as error:
-            return _json({"error": str(error)}, 503)
+            return _json({"error": error_text(error, caller)}, _status_of(error))
 
-    async def _document(self, name: str, request: web.Request, login: Session | None) -> Document:
-        match name:
-            case "about":
-                return await self._about(login)
-            case "logout":
-                self._access.log_out(_token(request))
-                return {}
-            case "status":
-                status = await self._watch.status()
-                return {key: status[key] for key in ("state", "lost")}
-            case "overview":
-                return await self._watch.cluster()
-            case "size":
-                return await self._watch.size()
-            case "clients":
-                wanted = await _body(request, _Clients)
-                return await self._watch.clients(wanted.prefix, wanted.order)
-            case "payloads":
-                return await self._watch.payloads()
-            case "try":
-                return await trying.tried((await _body(request, _Try)).text, self._config, self._sample)
-            case "find":
-                search = await _body(request, _Find)
-                return await why.find(search.text, search.before, self._config)
-            case "why":
-                return await self._why(await _body(request, _Why))
-        raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
+    async def _status(self, caller: Caller, _: Body) -> Document:
+        status = await self._watch.status()
+        return {key: status[key] for key in ("state", "lost")}
 
-    async def _about(self, login: Session | None) -> Document:
+    async def _about(self, caller: Caller, _: Body) -> Document:
         """Return the static settings that the console page needs.
 
         `option` is the --config option that selects this cluster on the command line.
         """
-        config, gate = self._config, await self._access.gate()
-        is_alone = len(await asyncio.to_thread(running)) < 2
+        config = self._config
+        is_alone = not caller.is_operator or len(await asyncio.to_thread(running)) < 2
         return {
             "name": config.name,
-            "user": login and login.user,
-            "listens_as": None if login or gate.is_open else config.web.user,
-            "grafana": config.web.grafana,
+            "user": caller.session and caller.name,
+            "operator": caller.is_operator,
+            "may_operate": caller.may_operate,
+            "defines": caller.permission.defines,
+            "past": caller.permission.past,
+            "listens_as": config.web.user if caller.has_users and caller.session is None else None,
+            "grafana": config.web.grafana if caller.is_operator else None,
             "output": "none" if config.output.path is None else "all" if config.output.all else "matched",
             "output_delay_s": config.output.commit_age_s,
             "option": "" if is_alone else f" --config {shlex.quote(str(config.directory.absolute()))}",
         }
 
     async def _sample(self) -> list[SeenPublication]:
-        return await self._answers.get("sample", lambda: trying.last_publications(self._config), SAMPLE_KEPT_S)
+        return await self._watch.answers.get("sample", lambda: trying.last_publications(self._config), SAMPLE_KEPT_S)
 
-    async def _why(self, asked: _Why) -> Document:
+    async def _why(self, _: Caller, asked: _Why) -> Document:
         if (row := asked.row) is None:
             publication, recipients = why.pasted(asked.line, self._config), None
         else:
-            publication, recipients = await self._answers.get(row, lambda: read_row(self._config, *row), 30)
+            publication, recipients = await self._watch.answers.get(row, lambda: read_row(self._config, *row), 30)
         document: Document = {"publication": publication.shown()}
         if recipients is not None:
             document |= {"recipients": recipients.clients[:RECIPIENTS_SHOWN], "matched_for": len(recipients.clients)}
         if asked.client:
             document["way"] = await why.way_to(
-                self._admin(), self._config, publication, recipients, asked.client, asked.number
+                self._watch.admin(), self._config, publication, recipients, asked.client, asked.number
             )
         return document
 
-    async def _listen(self, request: web.Request, login: Session | None) -> web.StreamResponse:
+    async def _listen(self, request: web.Request, caller: Caller) -> web.StreamResponse:
         """Stream a filter's live matches as JSON lines, subscribing as the logged-in user."""
-        parsed, rule = trying.read_text((await _body(request, _Try)).text, self._config)
-        client_id = f"console-{secrets.token_hex(3)}"
-        if login is not None:
-            options = {"client_id": f"/{client_id}", "user": login.user, "password": login.request.password}
-        elif (await self._access.gate()).is_open:
-            options = {"client_id": client_id}
-        else:
-            options = {"client_id": f"{prefix_of(self._config.web.user)}/{client_id}"}
+        require_operator(caller)
+        parsed, rule = trying.read_text((await body_of(request, _Try)).text, self._config)
+        connect = caller.connect
+        if caller.has_users and caller.session is None:
+            client_id = f"{prefix_of(self._config.web.user)}/console-{secrets.token_hex(3)}"
+            connect = partial(self._site.connect, client_id=client_id)
         if self._listeners.locked():
             raise KittiwakeError(f"{LISTENERS_MAX} consoles listen already")
         headers = {**NO_STORE, "Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"}
@@ -213,7 +209,7 @@ class _Console:
             with contextlib.suppress(ConnectionError):  # the browser has disconnected
                 await response.prepare(request)
                 try:
-                    await trying.listen(self._site.connect(**options), parsed, rule, send)
+                    await trying.listen(connect(), parsed, rule, send)
                 except KittiwakeError as error:
                     await response.write(msgspec.json.encode({"error": str(error)}) + b"\n")
         return response
@@ -223,8 +219,10 @@ def _token(request: web.Request) -> str:
     return request.headers.get(TOKEN_HEADER, request.headers.get("Authorization", "").removeprefix("Bearer "))
 
 
-async def _body(request: web.Request, kind: type[T]) -> T:
-    return msgspec.json.decode(await request.read() or b"{}", type=kind)
+def _status_of(error: Exception) -> int:
+    if isinstance(error, Forbidden) or getattr(error, "code", "") == NotPermittedError.code:
+        return 403
+    return 400 if isinstance(error, RejectedError) else 503
 
 
 def _json(document: Document, status: int = 200) -> web.Response:

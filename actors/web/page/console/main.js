@@ -2,8 +2,10 @@
 
 import { html, nothing, render } from "../vendor/lit-html.js";
 import { link, readAddress, screenName } from "./address.js";
+import * as alarms from "./alarms.js";
 import * as clients from "./clients.js";
 import * as cluster from "./cluster.js";
+import * as devices from "./devices.js";
 import { loginView } from "./login.js";
 import { capital, clock } from "./parts.js";
 import * as payloads from "./payloads.js";
@@ -21,7 +23,7 @@ import * as why from "./why.js";
  */
 
 /** @type {Record<string, ConsoleScreen>} */
-const SCREENS = { cluster, size, clients, payloads, try: trying, why };
+const SCREENS = { cluster, devices, alarms, size, clients, payloads, try: trying, why };
 const REFRESH_MS = 1000;
 
 const status = new Query("status");

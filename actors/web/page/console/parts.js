@@ -39,6 +39,16 @@ export function clock(seconds) {
   return date.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 }
 
+/** Return a period in its largest unit, such as "3 min". @param {number} seconds */
+export function period(seconds) {
+  const units = /** @type {const} */ ([[86400, "d"], [3600, "h"], [60, "min"]]);
+  const [size, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, "s"];
+  return `${Math.floor(Math.max(seconds, 0) / size)} ${unit}`;
+}
+
+/** @param {number} seconds since 1970 */
+export const ago = (seconds) => `${period(Date.now() / 1000 - seconds)} ago`;
+
 /** @param {Event} event */
 export const typed = (event) => /** @type {HTMLInputElement} */ (event.target).value;
 
@@ -54,7 +64,10 @@ export function publicationView({ at_s, publisher, sequence, what, attributes, m
     <span class="attributes">${attributes.map(pair)}${more ? `and ${count(more)} more` : nothing}</span>`;
 }
 
-/** Render a query's error, marking the position in a filter. @param {import("./session.js").Query} query */
+/**
+ * Render the error of a query or change, marking the position in its `text`.
+ * @param {import("./session.js").Query | import("./session.js").Change} request
+ */
 export function failureView({ failure, answered, data }) {
   if (!failure) return nothing;
   const { error, position } = failure;

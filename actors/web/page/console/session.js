@@ -84,5 +84,32 @@ export class Query {
   }
 }
 
+/** A change that the user asks for, such as saving a form. It is sent once, however often its button is pressed. */
+export class Change {
+  /** @type {any} the response to the last attempt, if that has succeeded */
+  data = null;
+  /** @type {{error: string, position?: number} | null} */
+  failure = null;
+  /** @type {any} the request of the running or last attempt */
+  answered = null;
+  busy = false;
+
+  /** @param {string} name */
+  constructor(name) {
+    this.name = name;
+  }
+
+  /** Send the change, refresh the screen, and return whether it was made. @param {object} request */
+  async send(request) {
+    if (this.busy) return false;
+    Object.assign(this, { busy: true, data: null, failure: null, answered: request });
+    session.redraw();
+    const answer = await ask(this.name, request);
+    Object.assign(this, { busy: false }, answer.error ? { failure: answer } : { data: answer });
+    dispatchEvent(new Event("chosen"));
+    return !answer.error;
+  }
+}
+
 /** @param {unknown} one @param {unknown} other */
 const same = (one, other) => JSON.stringify(one) === JSON.stringify(other);

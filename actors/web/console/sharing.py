@@ -1,0 +1,104 @@
+"""Shares work among the open consoles, so that ten pages cost the cluster no more than one."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+from typing import Any, Generic, Protocol, TypeVar
+
+from actors.web.console.access import Caller
+from cluster.errors import KittiwakeError
+
+IDLE_S = 60.0
+"""How long a user's view stays open after its last request."""
+VIEWS_MAX = 200
+
+log = logging.getLogger("kittiwake.web")
+
+
+class View(Protocol):
+    async def run(self) -> None:
+        """Keep the view up to date until cancelled."""
+
+
+T = TypeVar("T")
+V = TypeVar("V", bound=View)
+
+
+class SharedAnswers:
+    """Coalesces identical requests, and briefly caches their result or error."""
+
+    def __init__(self) -> None:
+        self._answers: dict[Hashable, asyncio.Future[Any]] = {}
+
+    async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
+        """Call `ask`, and cache its result under `key` for `keep_s` seconds. Concurrent callers share one call."""
+
+        def expire(done: asyncio.Future[T]) -> None:
+            if self._answers.get(key) is done:
+                self.discard(key)
+
+        def expire_later(done: asyncio.Future[T]) -> None:
+            if not done.cancelled():
+                done.exception()  # retrieve the exception, or asyncio logs it if all callers have gone
+            done.get_loop().call_later(keep_s, expire, done)
+
+        if key not in self._answers:
+            self._answers[key] = asyncio.ensure_future(ask())
+            self._answers[key].add_done_callback(expire_later)
+        answer: T = await asyncio.shield(self._answers[key])
+        return answer
+
+    def discard(self, key: Hashable) -> None:
+        """Discard an answer that a change has outdated."""
+        self._answers.pop(key, None)
+
+
+@dataclass(slots=True)
+class _OpenView(Generic[V]):
+    view: V
+    caller: Caller
+    task: asyncio.Task[None]
+    used_s: float = 0.0
+
+
+class UserViews(Generic[V]):
+    """Runs one view for each user who is looking, so that no data structure holds the readings of two users.
+
+    A user whose permission changes gets a new view.
+    """
+
+    def __init__(self, open_view: Callable[[Caller], V]) -> None:
+        self._open_view = open_view
+        self._views: dict[Hashable, _OpenView[V]] = {}
+
+    def of(self, caller: Caller) -> V:
+        """Return the caller's view, and open it if necessary. Raises KittiwakeError at the limit."""
+        one = self._views.get(caller.scope)
+        if one is not None and one.task.done():
+            log.error("the console reopens a view of %r", caller.name, exc_info=one.task.exception())
+            del self._views[caller.scope]
+            one = None
+        if one is None:
+            if len(self._views) >= VIEWS_MAX:
+                raise KittiwakeError("too many users have the console open; try again in a minute")
+            view = self._open_view(caller)
+            one = self._views[caller.scope] = _OpenView(view, caller, asyncio.create_task(view.run()))
+        one.caller.session, one.used_s = caller.session, time.monotonic()  # it reconnects with the newest secret
+        return one.view
+
+    async def run(self) -> None:
+        """Close the idle views until cancelled, and then all."""
+        try:
+            while True:
+                await asyncio.sleep(IDLE_S / 4)
+                for scope, one in list(self._views.items()):
+                    if time.monotonic() - one.used_s > IDLE_S:
+                        self._views.pop(scope).task.cancel()
+        finally:
+            for one in self._views.values():
+                one.task.cancel()
+            await asyncio.gather(*(one.task for one in self._views.values()), return_exceptions=True)
