@@ -85,6 +85,8 @@ ALLOWED = {
     ("autoscaler.cron", "datetime"): "the calendar of a time that is handed in",
     ("cluster.admin", "asyncio"): "it waits for the end of an operation; whom it asks is handed in",
     ("cluster.config.documents", "pathlib"): "read_lines reads a file, for those who act",
+    ("cluster.config.limit_alarms", "pathlib"): "it resolves the path of the limits, for load_config",
+    ("cluster.config.limits", "pathlib"): "load_limits finds the bundled file, for those who act",
     ("cluster.config.loading", "pathlib"): "load_config resolves paths, for those who act",
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",

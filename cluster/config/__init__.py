@@ -8,6 +8,8 @@ ngsi        the settings of the NGSI-v2 API
 sinks       the settings of webhooks and other sinks
 pipeline    the settings of the Spark pipeline
 logs        the settings of the log
+limits      load a file of limit values
+limit_alarms  turn a condition that names a limit into a rule
 base        the base class of all sections
 documents   convert any YAML file to typed settings, with readable errors
 checks      find settings that contradict each other

@@ -103,11 +103,15 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     if path is None:
         return Config(output=LOCAL_OUTPUT)
     lines = read_lines(path)
-    document = lines.value
+    document, folder = lines.value, Path(path).absolute().parent.resolve()
     if isinstance(document, dict):
         document = {key: value for key, value in document.items() if key not in EDGE_KEYS}
+        conditions = document["conditions"] if isinstance(document.get("conditions"), dict) else {}
+        if names := [name for name, given in conditions.items() if isinstance(given, dict) and "limit" in given]:
+            from cluster.config.limit_alarms import with_limit_alarms  # most commands need no filter language
+
+            document = with_limit_alarms(document, names, folder, lines)
     config = config_from(document, str(path), lines, guarded=guarded)
-    folder = Path(path).absolute().parent.resolve()
 
     def from_folder(file: str | None) -> str | None:
         return None if file is None else str(folder / Path(file).expanduser())

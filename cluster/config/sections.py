@@ -446,7 +446,7 @@ class Config(Settings, frozen=True):
     users: The file with users and their permissions, relative to the configuration file. `kittiwake user` edits it.
     null uses `users.yaml` in the data directory; if that does not exist, there is no access control.
     conditions: Named rules that the cluster runs and whose results it publishes: `NAME: FILTER then RULE`, or `NAME:
-    {of: OTHER, filter: FILTER then RULE}`.
+    {of: OTHER, filter: FILTER then RULE}`. `NAME: {limit: LIMIT}` raises an alarm outside a limit of `web.limits`.
     sinks: Webhooks, PostgreSQL tables and Kafka topics that receive what a filter matches, by name: `NAME: {filter:
     FILTER, webhook: {url: URL}}`.
     pipeline: Loads the readings into Delta Lake tables with Spark: `{to: FOLDER}`. It makes `output.all` default to

@@ -56,7 +56,7 @@ class WebSettings(Settings, frozen=True):
     quantities: The quantities that visitors can select. An empty list offers all that have a limit value. A quantity
     without a limit may also be a boolean or text state.
     outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
-    stations, if any.
+    stations, and otherwise the countries of the world.
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
     credit: An attribution line below the map, for the sources of data and tiles.
     conditions: The conditions whose alarms the map lists. null lists all that the visitor may receive.

@@ -21,7 +21,7 @@ docs/reference/input-files.md.
     times         detects the format and range of a file's timestamps
     ordering      sorts readings by time
     reading       extracts (station, quantity, value, time) from a publication
-    limits        loads air-quality limit values
+    limits        limit values, and the group to which a reading belongs
 """
 
 from __future__ import annotations

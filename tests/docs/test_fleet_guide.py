@@ -36,7 +36,7 @@ def test_each_customer_gets_the_readings_and_alarms_of_its_own_trucks(tmp_path):
             aiomqtt.Client("127.0.0.1", broker.mqtt_port, username="truck-1", password=secrets["truck-1"]) as first,
             aiomqtt.Client("127.0.0.1", broker.mqtt_port, username="boss", password=secrets["boss"]) as boss,
         ):
-            alarms = [await one.subscribe('condition == "warm"') for one in (ana, gus)]
+            alarms = [await one.subscribe('condition == "out_of_range"') for one in (ana, gus)]
             await boss.subscribe("trucks/#")
             await second.publish({"temp": 9.5, "topic": "trucks/2"})
             assert (await anext(alarms[1])).attributes["truck"] == "truck-2"
@@ -48,5 +48,9 @@ def test_each_customer_gets_the_readings_and_alarms_of_its_own_trucks(tmp_path):
                 if "condition" not in payload:
                     shapes[payload["truck"]] = payload["customer"], payload["temp"]
             assert shapes == {"truck-1": ("acme", 9.5), "truck-2": ("globex", 9.5)}
+            for kind, temp in (("freezer", -20), ("freezer", -12.4), ("chiller", 5), ("chiller", 1)):
+                await second.publish({"kind": kind, "temp": temp})
+            changes = [((one := await anext(alarms[1])).what, one.attributes["temp"]) for _ in range(4)]
+            assert changes == [("left", -20), ("entered", -12.4), ("left", 5), ("entered", 1)]
 
     asyncio.run(story())

@@ -44,6 +44,7 @@ FREEZERS = TRUCKS[4::5]
 TEMPERATURES = {"truck-1": 10.6, "truck-12": 9.4, "truck-13": 7.0, "truck-4": 7.0, "truck-5": -12.4}
 WARM = {"ana": "truck-1", "gus": "truck-12"}
 WARM_AFTER_RELOAD = {"ana": "truck-13", "gus": "truck-4"}
+THAWED = {"ana": ["truck-5"], "gus": []}
 SILENT = {"ana": "truck-39", "gus": "truck-40"}
 
 
@@ -163,6 +164,12 @@ def active(tab, condition):
     return tab.locator(".conditions.active li", has=tab.get_by_text(condition, exact=True)).locator("button")
 
 
+async def expect_out_of_range(tab, *names):
+    for name in names:
+        await expect(active(tab, "out_of_range").get_by_text(name, exact=True)).to_be_visible()
+    await expect(active(tab, "out_of_range")).to_have_count(len(names))
+
+
 async def check_history(fleet, tab, user):
     """Check that the charts, downloads and tracks have a customer's own truck, and nothing of the other's."""
 
@@ -194,19 +201,20 @@ async def serve_and_back_up(fleet, browser, backup):
             tabs = {"ana": ana, "gus": gus}
             for user, tab in tabs.items():
                 await tab.get_by_role("button", name="Alarms").click()
-                await expect(active(tab, "warm")).to_have_text([WARM[user]])
+                await expect_out_of_range(tab, WARM[user], *THAWED[user])
                 await expect(active(tab, "quiet")).to_have_text([SILENT[user]])
                 await check_history(fleet, tab, user)
             if folder := os.environ.get("FLEET_SCREENSHOTS"):
                 await ana.screenshot(path=f"{folder}/fleet-desktop.png")
                 await ana.set_viewport_size({"width": 390, "height": 844})
                 await ana.reload()
-                await expect(active(ana, "warm")).to_have_count(1)
+                await expect(active(ana, "out_of_range")).to_have_count(2)
                 await ana.screenshot(path=f"{folder}/fleet-phone.png", full_page=True)
-            assert "applied conditions.warm" in await fleet.run(*blocks(marked(GUIDE, "reload"), "sh"))
-            for user, tab in tabs.items():
-                await expect(active(tab, "warm").get_by_text(WARM_AFTER_RELOAD[user], exact=True)).to_be_visible()
-                await expect(active(tab, "warm")).to_have_count(2)
+        assert "applied conditions.out_of_range" in await fleet.run(*blocks(marked(GUIDE, "reload"), "sh"))
+        for user in OWN:  # new limits restart the web server, which ends the logins
+            async with fleet.visit(browser, user) as tab:
+                await tab.get_by_role("button", name="Alarms").click()
+                await expect_out_of_range(tab, WARM[user], WARM_AFTER_RELOAD[user], *THAWED[user])
         fleet.interval_s = 0.1
         before = dict(fleet.acknowledged)
         await fleet.run(f"export KITTIWAKE_CONFIG=broker.yaml\n{backup}")
@@ -244,8 +252,7 @@ async def check_restored(fleet, browser, before, since):
     async with fleet.connect("truck-3") as truck, fleet.visit(browser, "ana") as tab:
         await truck.publish(reading("truck-3", 0) | {"temp": 6.5})  # warm only by the reloaded condition
         await tab.get_by_role("button", name="Alarms").click()
-        await expect(active(tab, "warm").get_by_text("truck-3", exact=True)).to_be_visible()
-        await expect(active(tab, "warm")).to_have_count(3)
+        await expect_out_of_range(tab, "truck-3", WARM["ana"], WARM_AFTER_RELOAD["ana"], *THAWED["ana"])
         await check_history(fleet, tab, "ana")
 
 
