@@ -19,6 +19,9 @@ FOLDER = Path(__file__).parent / "page" / "vendor"
 FILES = {
     "leaflet": {"leaflet.js": "dist/leaflet.js", "leaflet.css": "dist/leaflet.css"},
     "lit-html": {"lit-html.js": "lit-html.js"},
+    "supercluster": {"supercluster.js": "dist/supercluster.min.js"},
+    "topojson-client": {"topojson-client.js": "dist/topojson-client.min.js"},
+    "world-atlas": {"world-atlas.json": "countries-110m.json"},
     "uplot": {"uplot.js": "dist/uPlot.esm.js", "uplot.css": "dist/uPlot.min.css"},
 }
 """For each library, the local file names and their paths in the npm package."""

@@ -84,7 +84,7 @@ async def change_question(page, rng):
     else:
         moves = ["ArrowLeft", "ArrowRight", "ArrowUp", "ArrowDown"] if "area=" in page.url else ["Equal"]
         await page.locator("#map").press(rng.choice(moves))
-        await page.get_by_text("What the map shows").dispatch_event("click")
+        await page.get_by_text("Visible area").dispatch_event("click")
     if rng.random() < 0.3:
         # Limits for single readings have another colour scale, which tests/web/test_fleet.py checks.
         labels = await page.locator("select option").all_text_contents()

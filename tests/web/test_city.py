@@ -1,6 +1,7 @@
 """Tests the public city page in Chromium against an in-process cluster."""
 
 import contextlib
+import itertools
 import json
 import re
 import socket
@@ -22,6 +23,12 @@ from tests.web.test_history import write
 LARO = list(CityGenerator(57 * READINGS_AN_HOUR))
 FOCUS_SHOWS = "getComputedStyle(document.activeElement).outlineStyle === 'solid'"
 FITS = "document.documentElement.scrollWidth <= innerWidth"
+MARKERS = """() => [...document.querySelectorAll(".pin .disc")].map((disc) => ({
+  station: disc.dataset.station,
+  text: disc.textContent,
+  count: 1 + Number(disc.dataset.more.replace(",", "")),
+  z: Number(disc.closest(".pin").style.zIndex),
+}))"""
 
 
 @contextlib.asynccontextmanager
@@ -169,12 +176,17 @@ async def test_a_wall_outlives_its_server_and_goes_on_to_the_next_pollutant(tmp_
                 await expect(page.locator(".status")).to_have_text("live")
 
 
-async def test_of_thousands_of_stations_the_highest_are_drawn(tmp_path, browser):
+async def test_thousands_of_stations_are_clustered_and_each_cluster_shows_its_worst(tmp_path, browser):
     valid = [reading(f"s{number}", number, number / 10_000) for number in range(2000)]
     async with city(tmp_path, valid) as (url, _), opened(browser, url) as page:
         await expect(page.locator("h2")).to_contain_text("1,799 of 2,000 stations")
-        await expect(page.locator(".credit")).to_contain_text("The 400 highest are shown")
-        assert set(await page.locator(".pin .disc").all_text_contents()) == {f"{n:,}" for n in range(1600, 2000)}
+        await expect(page.locator(".credit")).to_contain_text("A group shows its worst value")
+        markers = sorted(await page.evaluate(MARKERS), key=lambda one: int(one["station"][1:]))
+        # The stations stand in a line, so each cluster is a range of numbers that ends with its highest.
+        ends = itertools.accumulate(one["count"] for one in markers)
+        assert [one["text"] for one in markers] == [f"{end - 1:,}" for end in ends]
+        assert markers[-1]["text"] == "1,999"
+        assert markers == sorted(markers, key=lambda one: one["z"])
         await page.get_by_role("button", name="Show more").click()
         await expect(page.locator(".row")).to_have_count(200)
 
@@ -192,8 +204,8 @@ async def test_sources_and_gaps_are_drawn_on_request_and_follow_the_announcement
     async with city(tmp_path, [reading("A", 10)]) as (url, client), opened(browser, url) as page:
         await client.advertise({"lat": 48.1, "lon": 11.1}, no2=float)
         await client.advertise({"lat": 48.05, "lon": 11.05}, o3=float)
-        await page.get_by_role("button", name="Sources and gaps").click()
-        legend = page.get_by_role("list", name="Sources and gaps")
+        await page.get_by_role("button", name="Sensor coverage").click()
+        legend = page.get_by_role("list", name="Sensor coverage")
         await expect(legend.locator("li")).to_have_text(
             ["1 announced position", "no sensor in 97 % of the framed area"]
         )

@@ -70,12 +70,12 @@ async def save_screenshots(folder, target):
         await expect(page.locator(".row")).to_have_count(40)
         for ago_s in range(240, -1, -60):
             await publisher.publish_many([report(one, now, ago_s) for one in numbers])
-            await expect(page.locator(f'.disc[data-time="{now - ago_s}"]')).to_have_count(len(numbers))
+            await expect(page.locator(f'.disc[data-station="truck-5"][data-time="{now - ago_s}"]')).to_be_visible()
         await page.screenshot(path=target / "fleet-desktop.png")
         await page.get_by_role("button", name="Alarms").click()
         await expect(page.locator(".alarms li").first).to_be_visible()
         await page.screenshot(path=target / "fleet-alarms.png")
-        await page.locator('.disc[data-station="truck-5"]').click()
+        await page.goto(f"{url}/?station=truck-5")
         await expect(page.locator(".state-history")).to_have_count(2)
         await page.screenshot(path=target / "fleet-truck.png")
         for name, query, shown in (

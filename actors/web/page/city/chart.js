@@ -28,13 +28,13 @@ export class Chart {
     const options = {
       width: 320,
       height: HEIGHT,
-      padding: [8, 20, 0, 0],
+      padding: [8, 32, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, points: { show: false } },
       tzDate: (time) => uPlot.tzDate(new Date(1000 * time), timeZone),
       scales: { y: { range: (_, low, high) => this.#range(low, high) } },
       axes: [
-        { ...axis, size: 26, space: 60, grid: { show: false }, values: (_, times) => timeLabels(times) },
+        { ...axis, size: 26, space: 70, grid: { show: false }, values: (_, times) => timeLabels(times) },
         { ...axis, size: 40, grid: { stroke: () => colour("--line"), width: 1 }, values: (_, ticks) => ticks.map(exact) },
       ],
       series: [

@@ -36,3 +36,24 @@ export function coverageLegend(found) {
     ${share === null ? "" : html`<li><span class="gap"></span>${say("coverage.gaps", { count: Math.round(100 * share) })}</li>`}
   </ul>`;
 }
+
+/**
+ * Draw the sources as rings or frames, and shade the gaps. Return the corners of the sources.
+ * @param {L.LayerGroup} layer
+ * @param {Area} examined
+ * @param {Coverage} coverage
+ */
+export function drawSources(layer, examined, coverage) {
+  const L = window.L;
+  /** @type {(box: Area) => [number, number][]} */
+  const corners = ([south, west, north, east]) => [[south, west], [north, east]];
+  /** @param {string} className */
+  const style = (className) => ({ className, pane: "coverage", interactive: false, radius: 6 });
+  L.rectangle(corners(examined), style("examined")).addTo(layer);
+  for (const gap of coverage.gaps) L.rectangle(corners(gap), style("gap")).addTo(layer);
+  for (const box of coverage.sources) {
+    const isPoint = box[0] === box[2] && box[1] === box[3];
+    (isPoint ? L.circleMarker([box[0], box[1]], style("source")) : L.rectangle(corners(box), style("source"))).addTo(layer);
+  }
+  return coverage.sources.flatMap(corners);
+}

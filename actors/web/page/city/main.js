@@ -7,9 +7,9 @@ import { connection, header } from "./header.js";
 import { chosenLimit, sceneOf } from "./levels.js";
 import { stationList, worstStations } from "./list.js";
 import { Live } from "./live.js";
-import { CityMap, MARKS_MAX } from "./map.js";
+import { CityMap } from "./map.js";
 import { legend, sentence, summary } from "./summary.js";
-import { loadWords, nameOf, say } from "./words.js";
+import { isAir, loadWords, nameOf, say } from "./words.js";
 /** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
 
 /** Minimum interval between screen reader announcements of new values. */
@@ -21,7 +21,7 @@ const about = await fetchPatiently("about");
 let choices = readChoices(about);
 let ready = false;
 const live = new Live(choices, draw);
-await loadWords(about.timezone, about.noun);
+await loadWords(about.timezone, about.noun, isAir(about));
 
 /** @type {Picture | null} The picture at which the visitor has paused. */
 let paused = null;
@@ -32,15 +32,16 @@ let openStation = choices.station;
 /** The groups of limits that the server has described, or has been asked for. */
 let knownGroups = groupNames();
 let spoken = { text: "", subject: "", atMs: 0 };
-// Loaded at first use.
-/** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js"), conditions?: typeof import("./conditions.js"), coverage?: typeof import("./coverage.js") }} */
+/** @type {Partial<import("./types").Modules>} */
 const screens = {};
+const requested = new Set();
 
 const mapElement = Object.assign(document.createElement("div"), { id: "map", role: "group", ariaLabel: say("map.keys") });
 const map = new CityMap(mapElement, about, {
   moved: () => choose(choices.area ? { area: map.area } : {}),
   picked: (station) => choose({ station }),
   redraw: () => requestAnimationFrame(draw),
+  lazy,
 });
 
 /** @type {Choose} */
@@ -58,17 +59,23 @@ function choose(changes) {
 function applyChoices() {
   live.ask(choices);
   if (live.asking) paused = null;
-  if (choices.station !== null) import("./station.js").then((station) => loaded({ station }), reloadIfOutdated);
-  if (choices.alarms) import("./alarms.js").then((alarms) => loaded({ alarms }), reloadIfOutdated);
-  if (choices.alarms) import("./conditions.js").then((conditions) => loaded({ conditions }), reloadIfOutdated);
-  if (choices.sources) import("./coverage.js").then((coverage) => loaded({ coverage }), reloadIfOutdated);
+  if (choices.station !== null) lazy("station");
+  if (choices.alarms) lazy("alarms");
+  if (choices.alarms) lazy("conditions");
+  if (choices.sources) lazy("coverage");
   draw();
 }
 
-/** @param {typeof screens} screen */
-function loaded(screen) {
-  Object.assign(screens, screen);
-  draw();
+/** @type {import("./types").Lazy} */
+function lazy(name) {
+  if (!requested.has(name)) {
+    requested.add(name);
+    import(`./${name}.js`).then((module) => {
+      screens[name] = module;
+      draw();
+    }, () => reloadIfOutdated().then(() => setTimeout(() => requested.delete(name), REDRAW_MS)));
+  }
+  return screens[name];
 }
 
 /** Reload the page if the server no longer has its scripts, for example after an upgrade. */
@@ -117,14 +124,14 @@ function draw() {
   limits.set(chosen, chosenLimit(chosen, choices));
   const wallClock = live.status && live.lostSince === null ? live.status.now : Date.now() / 1000;
   const scene = sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock);
-  const ofAir = map.outline.name ? say("title.of", { city: map.outline.name }) : say("title");
-  const title = about.title ?? (Object.keys(about.noun).length ? say("title.noun") : ofAir);
+  const city = map.outline.name;
+  const title = about.title ?? (city && isAir(about) ? say("title.of", { city }) : say("title"));
   document.title = `${nameOf(quantity.name)} · ${title}`;
   map.draw(scene, choices);
   const layer = choices.sources ? screens.coverage : undefined;
   const coverage = layer && picture ? layer.followCoverage(picture.question, draw) : null;
   map.drawCoverage(coverage);
-  const credits = [map.crowded && say("map.crowded", { count: MARKS_MAX }), about.credit, map.outline.credit];
+  const credits = [map.markers.crowded && say("map.crowded"), about.credit, map.outline.credit, map.showsCountries && say("map.world")];
   const credit = credits.filter(Boolean).join(" · ");
   render(
     html`${header(title, scene, live, choices, { paused: paused !== null, toggle: togglePause })}
@@ -133,7 +140,7 @@ function draw() {
         ${summary(scene)}
         <section class="map card" aria-label=${say("map")}>
           ${mapElement}
-          <div class="tabs layers" ?hidden=${choices.wall}>
+          <div class="tabs layers" ?hidden=${choices.wall || (Object.keys(about.noun).length > 0 && !choices.sources)}>
             <button aria-pressed=${choices.sources} @click=${() => choose({ sources: !choices.sources })}>${say("coverage")}</button>
           </div>
           ${live.asking && picture && live.lostSince === null ? html`<p class="asking chip">${say("asking")}</p>` : ""}

@@ -95,3 +95,15 @@ export interface Scene {
 
 /** Changes some choices and draws the page. */
 export type Choose = (changes: Partial<Choices>) => void;
+
+/** The modules that are loaded at first use, which keeps the first view small. */
+export interface Modules {
+  alarms: typeof import("./alarms.js");
+  clusters: typeof import("./clusters.js");
+  conditions: typeof import("./conditions.js");
+  coverage: typeof import("./coverage.js");
+  station: typeof import("./station.js");
+  world: typeof import("./world.js");
+}
+/** Returns a module if it has arrived. Otherwise requests it, and draws the page again when it arrives. */
+export type Lazy = <Name extends keyof Modules>(name: Name) => Modules[Name] | undefined;

@@ -37,12 +37,14 @@ export let timeZone = "UTC";
  * Load the translations for the visitor's language.
  * @param {string} zone the time zone for formatting times
  * @param {import("./types").About["noun"]} [noun] the configured words for a station, by language
+ * @param {boolean} [ofAir] whether the default word is "station" rather than "device"
  */
-export async function loadWords(zone, noun = {}) {
+export async function loadWords(zone, noun = {}, ofAir = false) {
   timeZone = zone;
   document.documentElement.lang = language;
   words = await fetchPatiently(new URL(`../words/${language}.json`, import.meta.url));
-  const [station, stations] = noun[language] ?? Object.values(noun)[0] ?? [words["noun.1"], words["noun"]];
+  const usual = ofAir ? "noun" : "device";
+  const [station, stations] = noun[language] ?? Object.values(noun)[0] ?? [words[`${usual}.1`], words[usual]];
   nouns = { station, stations, Stations: stations.replace(/^./u, (first) => first.toLocaleUpperCase(locale)) };
 }
 
@@ -63,6 +65,12 @@ export const symbolOf = (quantity) => SYMBOLS.get(quantity) ?? quantity;
 
 /** @param {string} quantity */
 export const isPollutant = (quantity) => SYMBOLS.has(quantity);
+
+/**
+ * Return whether the map shows a network of air-quality stations rather than a fleet.
+ * @param {import("./types").About} about
+ */
+export const isAir = ({ noun, quantities }) => !Object.keys(noun).length && quantities.some(({ name }) => isPollutant(name));
 
 /** @param {import("./types").State} state */
 export const stateText = (state) => (typeof state === "string" ? state || "–" : say(state ? "state.true" : "state.false"));
