@@ -24,6 +24,8 @@ EQUAL_LINES, SIMILAR_LINES = 3, 20
 """How many equal lines, and how many that differ only in numbers and quoted names, are written per period."""
 TRACKED_LINES = 2000
 """Maximum number of different lines that are counted per period. Further lines are written without being counted."""
+AUDIT = {"is_audit": True}
+"""The `extra` of an entry that records a user's change, and is therefore never left to a summary."""
 CONTINUATION = "  | "
 """Starts each further line of a text entry, so that quoted input cannot pass for an entry."""
 
@@ -103,7 +105,7 @@ class LogHandler(logging.Handler):
         try:
             if time.monotonic() - self._begun_s >= PERIOD_S:
                 self.end_period()
-            if record.levelno <= logging.DEBUG or not self._omits(record):
+            if record.levelno <= logging.DEBUG or hasattr(record, "is_audit") or not self._omits(record):
                 self.write(record)
         except Exception:  # like every handler, do not fail the caller
             self.handleError(record)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -18,13 +19,16 @@ from cluster.config.sinks import sink_of
 from cluster.wire.content import take_content
 from cluster.wire.dead_letters import Letter, pending_letters
 
+if TYPE_CHECKING:
+    from cluster.admin import Admin
+
 REQUEST_BYTES = 256 << 10
 OBSTACLES = {
     "no_session": "the durable session has ended, or its connection point is down",
     "unsubscribed": "their subscription is closed",
     "not_permitted": "the user may no longer receive them",
-    "queue_full": "the session's queue is half full; repeat the command later",
-    "moving": "the session is moving to another connection point; repeat the command",
+    "queue_full": "the session's queue is half full; try again later",
+    "moving": "the session is moving to another connection point; try again",
 }
 
 
@@ -39,7 +43,7 @@ def dead_letters() -> None:
 
 
 def print_letters(config_path: str | None, slot: int | None = None, client: str | None = None) -> None:
-    for line in _letters(chosen_config(config_path), slot, client):
+    for line in letters_of(chosen_config(config_path), slot, client):
         click.echo(_readable(line))
 
 
@@ -59,7 +63,10 @@ def _readable(line: bytes) -> bytes:
     return msgspec.json.encode(letter)
 
 
-def _letters(config: Config, slot: int | None, client: str | None) -> Iterator[bytes]:
+def letters_of(
+    config: Config, slot: int | None = None, client: str | None = None, *, sink: str | None = None
+) -> Iterator[bytes]:
+    """Yield the dead letters that have not been resent. `client` is a client id or a sink, and `sink` only a sink."""
     from actors.storage.session_stores import read_dead_letters
 
     lines = list(pending_letters(read_dead_letters(config)))  # another connection point may have resent a letter
@@ -67,11 +74,10 @@ def _letters(config: Config, slot: int | None, client: str | None) -> Iterator[b
         pending = set(lines)
         lines = [line for line in read_dead_letters(config, slot) if line in pending]
     for line in lines:
-        owners: tuple[str | None, ...] = (None,)
+        client_id = ""
         with contextlib.suppress(msgspec.DecodeError):
             client_id = msgspec.json.decode(line, type=Letter).client_id
-            owners = (None, client_id, sink_of(client_id))
-        if client in owners:
+        if client in (None, client_id or None, sink_of(client_id)) and sink in (None, sink_of(client_id)):
             yield line
 
 
@@ -100,18 +106,22 @@ def resend(client: str, config_path: str | None) -> None:
     \b
     kittiwake dead-letters resend chat
     """
-    config = chosen_config(config_path)
-    lines = list(_letters(config, None, client))
-    outcomes = run(lambda _: _resend(config, lines))
-    click.echo(f"resent {plural(outcomes.pop('resent', 0), 'dead letter')} of {client}")
-    if outcomes := +outcomes:
-        raise CommandFailure("\n".join(f"{count:,} not resent: {OBSTACLES[key]}" for key, count in outcomes.items()))
-
-
-async def _resend(config: Config, lines: list[bytes]) -> Counter[str]:
     from actors.commands.admin_client import open_admin
 
-    admin = open_admin(config)
+    config = chosen_config(config_path)
+    lines = list(letters_of(config, None, client))
+    outcomes = run(lambda _: resend_letters(open_admin(config), lines))
+    click.echo(f"resent {plural(outcomes['resent'], 'dead letter')} of {client}")
+    if obstacles := obstacles_in(outcomes):
+        raise CommandFailure("\n".join(obstacles))
+
+
+def obstacles_in(outcomes: Counter[str]) -> list[str]:
+    return [f"{outcomes[key]:,} not resent: {text}" for key, text in OBSTACLES.items() if outcomes[key] > 0]
+
+
+async def resend_letters(admin: Admin, lines: list[bytes]) -> Counter[str]:
+    """Queue dead letters again, and count those that were `resent` and those that met each of the OBSTACLES."""
     outcomes: Counter[str] = Counter()
     first = size = 0
     for end, line in enumerate(lines, 1):

@@ -15,6 +15,8 @@ from actors.commands.operations import table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from cluster.config import Config
+from cluster.config.sinks import Sink
+from cluster.errors import KittiwakeError
 from cluster.quantities import duration_text
 
 EXAMPLE = '{"test": true}'
@@ -90,10 +92,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
     \b
     kittiwake sink test chat '{"truck": "T7", "temp": 9.5}' --config cluster.yaml
     """
-    from actors.sinks.consumer import UndeliverableError
-    from actors.sinks.sink import open_destination
     from actors.sinks.supervisor import sinks_in_use
-    from cluster.client import Notification
     from cluster.client.core.attributes import AttributePacker
 
     config = chosen_config(config_path)
@@ -104,19 +103,22 @@ def test(name: str, reading: str, config_path: str | None) -> None:
         payload = AttributePacker().pack(msgspec.json.decode(reading, type=dict[str, Any]))
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"not a JSON object: {error}", param_hint="READING") from error
+    click.echo(run(lambda _: send_example(name, sinks[name], payload)))
+
+
+async def send_example(name: str, settings: Sink, payload: bytes) -> str:
+    """Write encoded attributes to a sink's destination, and describe the success. Raises KittiwakeError."""
+    from actors.sinks.consumer import UndeliverableError
+    from actors.sinks.sink import open_destination
+    from cluster.client import Notification
+
     example = Notification(("kittiwake-sink-test", time.time_ns(), time.time_ns() // 1000), 1, payload, (), 0, None, 1)
-
-    async def send(_: object) -> None:
-        async with open_destination(name, sinks[name], None) as destination:
-            try:
-                await destination.write([example])
-            except UndeliverableError as error:
-                raise CommandFailure(f"the destination refuses this reading: {error}") from error
-
-    run(send)
-    click.echo(
-        f"the destination of {name} accepted the example" + (", which was rolled back" * bool(sinks[name].postgres))
-    )
+    async with open_destination(name, settings, None) as destination:
+        try:
+            await destination.write([example])
+        except UndeliverableError as error:
+            raise KittiwakeError(f"the destination refuses this reading: {error}") from error
+    return f"the destination of {name} accepted the example" + (", which was rolled back" * bool(settings.postgres))
 
 
 @sink.command(short_help="Apply the sinks of a changed configuration file.")

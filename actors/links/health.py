@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +19,8 @@ def links_directory() -> Path:
     return links().with_name("links")
 
 
-def with_link_faults(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a status document whose verdict includes the links that run here with the default directory. Blocks."""
+def link_flows(status: Mapping[str, Any]) -> list[Flow]:
+    """Return the flows of a cluster's links that run here with the default directory. Blocks."""
     flows: list[Flow] = []
     for socket in sorted(links_directory().glob(f"{status.get('id')}-*/{SOCKET_FILE}")):
         try:
@@ -31,4 +31,10 @@ def with_link_faults(status: Mapping[str, Any]) -> dict[str, Any]:
                 flows.append(Flow("link", socket.parent.name, problems=[problem]))
         except KittiwakeError as error:
             flows.append(Flow("link", socket.parent.name, problems=[str(error)]))
+    return flows
+
+
+def with_link_faults(status: Mapping[str, Any], flows: Iterable[Flow] | None = None) -> dict[str, Any]:
+    """Return a status document whose verdict includes the links. Blocks, unless their `flows` are given."""
+    flows = link_flows(status) if flows is None else flows
     return {**status, "health": msgspec.to_builtins([*faults_in(status), *faults_of(flows)])}

@@ -14,10 +14,10 @@ The ways with a star are left out of a `quick` run. The web page includes its fe
 A seed chooses the roles, the privacy rules, the payload rules, what is retained, and the order. Every message has a
 tag, which must reach the city unless the rules withhold the message, so that a site which sends nothing fails too.
 
-The console, the status, the metrics, the logs, the dead letters and the output's files are only the operator's. They
-show all tenants' data by design, and no user's login opens them: they need the console's key, the machine's own files
-or the metrics port. The run checks that the console refuses bolt. The sinks for Kafka and PostgreSQL have no server:
-their records and rows are searched as they are built.
+The console's screens for operators, the status, the metrics, the logs, the dead letters and the output's files show all
+tenants' data by design. They need the role `operator`, the console's key, the machine's own files or the metrics port.
+The run checks that those screens refuse bolt. The sinks for Kafka and PostgreSQL have no server: their records and rows
+are searched as they are built.
 """
 
 from __future__ import annotations

@@ -93,6 +93,7 @@ async def busy_cluster(folder):
 async def screens(page):
     """Open one screen after the other; yield the name of each when it is complete."""
     main, tabs = page.get_by_role("main"), page.get_by_role("navigation")
+    await tabs.get_by_text("Cluster").click()
     await expect(main).to_contain_text("Matchers 1 → 2 done")
     await expect(main).to_contain_text("dropped at a full queue")
     await asyncio.sleep(3)  # the new matcher has rates after two reports

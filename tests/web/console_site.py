@@ -1,38 +1,56 @@
-"""Serves the web console for an in-process test cluster."""
+"""Serves the web console for an in-memory cluster, or for a real broker with customers and a sink."""
 
 import asyncio
 import contextlib
 from dataclasses import dataclass
+from functools import partial
 
 import aiohttp
 import msgspec
 import pytest
 
+from actors.connecting import local_client
+from actors.edge.broker import SingleProcessBroker
 from actors.web import users
-from actors.web.console import routes, watch
+from actors.web.console import routes, sinks, watch
 from actors.web.console.key import new_key
 from actors.web.site import Site
 from cluster.config import Config, config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.testing import LocalCluster
+from cluster.users.secrets import stored_secret
+from tests.edge_broker import edge_broker
+from tests.unit.actors.edge.test_health import reporting
+from tests.waiting import PATIENCE_S
+from tests.web import fleet_site
 from tests.web.browser import served
 from tests.written_rows import write_rows
 
 
 @dataclass
 class ServedConsole:
-    cluster: LocalCluster
+    cluster: LocalCluster | SingleProcessBroker
     config: Config
     url: str
     key: str
     http: aiohttp.ClientSession
 
-    async def ask(self, name, status=200, token=None, **body):
+    async def ask(self, name, /, status=200, token=None, **body):
         headers = {"Authorization": f"Bearer {self.key if token is None else token}"}
         answer = await self.http.post(f"/cluster/{name}", json=body, headers=headers)
         assert answer.status == status, await answer.text()
         return await answer.json()
+
+    async def log_in(self, user):
+        return (await self.ask("login", token="", user=user, password=user[::-1]))["token"]
+
+    async def ask_until(self, name, holds, /, token=None, **body):
+        """Repeat a request until its answer satisfies the predicate."""
+        async with asyncio.timeout(PATIENCE_S):
+            while not holds(answer := await self.ask(name, token=token, **body)):
+                await asyncio.sleep(0.02)
+        return answer
 
     def write_output(self):
         """Move the rows that the cluster holds in memory to files, as its exit points would."""
@@ -70,3 +88,27 @@ async def console_of(folder):
             aiohttp.ClientSession(url) as http,
         ):
             yield ServedConsole(cluster, config, url, new_key(config), http)
+
+
+@contextlib.asynccontextmanager
+async def fleet_console_of(folder, hook, filter="exists temp", **sections):
+    """Yield a console for a real broker with the users of `fleet_site`, and the sink `chat` that posts to `hook`.
+
+    The customer acme may also define conditions, and the user `watcher` is a `subscriber`.
+    """
+    roles = {"owner": fleet_site.ROLES["customer"] | {"define": "own"}, "subscriber": {"receive": "all"}}
+    watcher = {"role": "subscriber", "secrets": [str(stored_secret("rehctaw"))]}
+    fleet_site.set_users(folder, roles, acme={"role": "owner"}, watcher=watcher)
+    (folder / "web.secret").write_text("latrop")
+    sections |= {"sinks": {"chat": {"filter": filter, "webhook": {"url": hook.url}}}}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(folder / "state"))
+        for module, name in ((watch, "FRESH_S"), (sinks, "LETTERS_KEPT_S"), (users, "REFUSAL_S")):
+            patch.setattr(module, name, 0)
+        async with (
+            edge_broker(folder, web={"readings": {"station": "truck"}}, **sections) as broker,
+            reporting(broker),
+            served(Site(broker.config, partial(local_client, broker.config), admin=broker.admin)) as url,
+            aiohttp.ClientSession(url) as http,
+        ):
+            yield ServedConsole(broker, broker.config, url, new_key(broker.config), http)

@@ -25,6 +25,7 @@ from tests.web.console_site import console_of
 from tests.written_rows import write_rows
 
 REQUESTS = ("about", "status", "overview", "size", "clients", "try", "listen", "find", "why")
+REQUESTS += ("health", "sinks", "sink-test", "sink-resend", "logout")
 
 
 def set_users(folder, receive="all", **boss):
@@ -46,7 +47,7 @@ async def way(console, client, offset=None, **others):
     return f"{stop} {state}: {found['text']}"
 
 
-async def test_nothing_is_answered_without_the_key_and_nothing_acts_with_it(tmp_path):
+async def test_nothing_is_answered_without_the_key_and_the_cluster_cannot_be_scaled_with_it(tmp_path):
     async with console_of(tmp_path) as console:
         for name in REQUESTS:
             for token in ("", "ключ", console.key[:-1]):

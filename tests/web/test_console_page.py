@@ -51,12 +51,14 @@ async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, br
             await roof.publish({"n": n, "__proto__": "\u202e" + HOSTILE, HOSTILE: 2**63 + 1})
         console.write_output()
         await console.cluster.admin.scale(matchers=2)
+        await press(page, "link", "Cluster")
         await expect(main).to_contain_text("Matchers 1 → 2")
         await expect(page.get_by_role("row", name="dropped from a full queue").get_by_role("cell").last).to_have_text(
             "4"
         )
         await check_screen(page)
 
+        await press(page, "link", "Health")
         await press(page, "link", "See who")
         row = page.get_by_role("table", name="Clients").get_by_role("row").nth(1)
         await expect(row.locator("th, td")).to_contain_text([HOSTILE, "behind", "6", "4"])
@@ -116,7 +118,7 @@ async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_p
         await console.until_clients("boss/console", 1)
         await press(page, "button", "Pause updates")
         await console.until_clients("boss/console", 0)
-        await press(page, "link", "Cluster")
+        await press(page, "link", "Health")
         await expect(main).to_contain_text("Yes.")
         with monkeypatch.context() as patch:
             patch.setattr(console.cluster.admin, "status", silent)
@@ -127,7 +129,7 @@ async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_p
         await page.get_by_label("Key").fill(f"{console.url}/cluster#{console.key}")
         await page.keyboard.press("Enter")
         await press(page, "button", "Log out")
-        await expect(page.get_by_role("heading", level=1)).to_have_text("Operators' console")
+        await expect(page.get_by_role("heading", level=1)).to_have_text("Console")
 
 
 async def test_an_unread_payload_is_shown_as_text_with_its_setting(tmp_path, browser):

@@ -5,6 +5,8 @@
     key, access   authentication, by the console key or as a user, and what the caller may do
     sharing       shares answers and subscriptions among the open consoles
     watch         polls the coordinator once for all open consoles, and keeps an hour of samples
+    health        the Health screen: the verdict, and a summary of each part
+    sinks         the Sinks screen, which also tests sinks and resends dead letters
     devices       the Devices screen
     alarms        the Alarms screen
     overview      builds the Cluster and Size screens

@@ -65,6 +65,11 @@ class Caller:
         return self.has_users, one.user, one.identity, guest, one.role, one.receives, one.past, one.defines
 
     @property
+    def view_id(self) -> str:
+        """Stands for `scope` in the page, which reloads when it changes."""
+        return str(hash(self.scope))
+
+    @property
     def visitor(self) -> Visitor:
         """The caller, for the parts that the console shares with the map."""
         if self.session is None:

@@ -29,6 +29,8 @@ LOSSES: Final = {
 
 Drops by the `latest_per_key` policy are not included, because the subscriber asked for them.
 """
+FAILING: Final = ("retrying", "paused", "failed", "down")
+"""The states of a sink that does not deliver."""
 RECENT_S: Final = 60
 SLICES_SHOWN: Final = 12
 CHANGES_SHOWN: Final = 20
@@ -93,10 +95,9 @@ def cluster_screen(status: Document, clients: Document | None, samples: Sequence
     rates = _rates(status, now_s, samples)
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
-    faults = [{"level": "bad", "text": f"{_sentence(one.text)} Next: {one.advice}."} for one in faults_in(status)]
     warnings = [*_slice_findings(status), *_restart_findings(earlier, now), *_client_findings(clients, recent)]
     return {
-        "findings": [*faults, *warnings],
+        "findings": [*_verdict_findings(status), *warnings],
         "publications_per_s": now.publications_per_s,
         "notifications_per_s": now.notifications_per_s,
         "delay_ms": measures["notification_delay_ms"],
@@ -144,6 +145,22 @@ def _by_reason(losses: Counter[tuple[str, int, int]]) -> Counter[str]:
     for (name, _, _), count in losses.items():
         sums[name] += count
     return sums
+
+
+def _verdict_findings(status: Document) -> Iterator[Document]:
+    """Yield the faults of the verdict, and then a warning for each failing sink that it still excuses."""
+    faults, sinks = faults_in(status), status.get("sinks", {})
+    is_explained = any(one.kind == "sink" and one.cause == "lost" for one in faults)
+    for fault in faults:
+        if fault.kind == "sink" or (fault.name == "dead_letters" and is_explained):  # the screen replaces the commands
+            yield {"level": "bad", "text": _sentence(fault.text), "see": "sinks"}
+        else:
+            see = {"see": "alarms"} if fault.kind == "condition" else {}
+            yield {"level": "bad", "text": f"{_sentence(fault.text)} Next: {fault.advice}.", **see}
+    reported = {one.name for one in faults if one.kind == "sink" and one.cause != "lost"}
+    for name, row in sinks.items():
+        if row["state"] in FAILING and name not in reported:
+            yield {"level": "warn", "text": _sentence(f"sink {name} does not deliver: {row['error']}"), "see": "sinks"}
 
 
 def _slice_findings(status: Document) -> Iterator[Document]:

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
+from actors.logs import AUDIT
 from actors.web.console.access import ROLE, Caller, Forbidden
 from actors.web.guard import visitor_address
 from cluster.admin import Document
@@ -53,7 +54,7 @@ class Route:
         except (Exception, asyncio.CancelledError) as error:
             log.warning("console: %s: failed: %.500r", change, error)
             raise
-        log.info("console: %s: done", change)
+        log.info("console: %s: done", change, extra=AUDIT)
         return document
 
     def _check_role(self, caller: Caller) -> None:

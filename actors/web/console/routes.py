@@ -27,8 +27,10 @@ from actors.web.console import trying, why
 from actors.web.console.access import Access, Caller, Forbidden
 from actors.web.console.alarms import AlarmsScreen
 from actors.web.console.devices import DevicesScreen
+from actors.web.console.health import HealthScreen
 from actors.web.console.publications import SeenPublication, read_row
 from actors.web.console.requests import Body, Name, Route, body_of, require_operator
+from actors.web.console.sinks import SinksScreen
 from actors.web.console.watch import ClusterWatch, error_text
 from actors.web.guard import visitor_address
 from actors.web.sessions import AccessDenied
@@ -97,7 +99,6 @@ class _Console:
         self._devices, self._alarms = DevicesScreen(site, watch), AlarmsScreen(site, watch)
         self._routes = {
             "about": Route(self._about, for_all=True),
-            "status": Route(self._status, for_all=True),
             "overview": Route(lambda *_: watch.cluster()),
             "size": Route(lambda *_: watch.size()),
             "clients": Route(lambda _, asked: watch.clients(asked.prefix, asked.order), _Clients),
@@ -105,6 +106,8 @@ class _Console:
             "try": Route(lambda _, asked: trying.tried(asked.text, site.config, self._sample), _Try),
             "find": Route(lambda _, asked: why.find(asked.text, asked.before, site.config), _Find),
             "why": Route(self._why, _Why),
+            **HealthScreen(watch, {"devices": self._devices.summary, "alarms": self._alarms.summary}).routes,
+            **SinksScreen(site.config, watch).routes,
             **self._devices.routes,
             **self._alarms.routes,
         }
@@ -146,10 +149,6 @@ class _Console:
         except (KittiwakeError, OSError) as error:
             return _json({"error": error_text(error, caller)}, _status_of(error))
 
-    async def _status(self, caller: Caller, _: Body) -> Document:
-        status = await self._watch.status()
-        return {key: status[key] for key in ("state", "lost")}
-
     async def _about(self, caller: Caller, _: Body) -> Document:
         """Return the static settings that the console page needs.
 
@@ -160,6 +159,7 @@ class _Console:
         return {
             "name": config.name,
             "user": caller.session and caller.name,
+            "view": caller.view_id,
             "operator": caller.is_operator,
             "may_operate": caller.may_operate,
             "defines": caller.permission.defines,

@@ -100,7 +100,7 @@ async def listen(
     """
     newest: deque[Notification] = deque(maxlen=SHOWN)
     count = 0
-    # A shared rule would define a condition in the cluster, but the console is read-only.
+    # A shared rule would define a condition in the cluster, but trying must change nothing.
     text = _canonical(parsed, None if rule is None else msgspec.structs.replace(rule, shared=False))
     async with client:
         subscription = await client.subscribe(text, policy="drop_oldest", wakes=False)  # never blocks a publisher

@@ -9,14 +9,17 @@ from collections import deque
 from typing import Final
 
 from actors.commands.admin_client import open_admin
-from actors.links.health import with_link_faults
+from actors.edge.control import uplink_report
+from actors.links.health import link_flows, with_link_faults
 from actors.storage.database import StoreError
 from actors.web.console.access import Caller
-from actors.web.console.overview import LoadSample, cluster_screen, sample_of, size_screen
+from actors.web.console.overview import FAILING, LoadSample, cluster_screen, sample_of, size_screen
 from actors.web.console.sharing import SharedAnswers
 from actors.web.site import Site
 from cluster.admin import Admin, Document
+from cluster.config.sinks import SESSION_PREFIX
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.health import Flow
 from cluster.output.errors import OutputError
 
 FRESH_S = 0.9
@@ -65,9 +68,36 @@ class ClusterWatch:
         except KittiwakeError as error:
             raise NoStatus(str(error)) from error
 
+    async def links(self) -> list[Flow]:
+        """Return the flows of the links, and of the uplink if the broker is a gateway."""
+
+        def read() -> list[Flow]:
+            flows = link_flows(status)
+            with contextlib.suppress(KittiwakeError):  # there is none, or the verdict reports its silence
+                flows += uplink_report(self._site.config.directory).flows("uplink")
+            return flows
+
+        status = await self.status()
+        return await self.answers.get("links", lambda: asyncio.to_thread(read), FRESH_S)
+
+    async def status_with_links(self) -> Document:
+        return with_link_faults(await self.status(), [one for one in await self.links() if one.kind == "link"])
+
+    async def sinks(self) -> list[Document]:
+        """Return each sink's row of the status, with its `name` and, if that is known, how much is `queued`."""
+        rows = (await self.status()).get("sinks", {})
+        queued: dict[str, int] = {}
+        with contextlib.suppress(KittiwakeError):
+            # Each request makes the connection points scan their sessions, so ask for all sinks of a user at once.
+            ids = {row["client_id"] for row in rows.values() if "client_id" in row}
+            for prefix in {f"{one.partition('/')[0]}/{SESSION_PREFIX}" for one in ids}:
+                queued |= {
+                    one["client_id"]: one["waiting"] for one in (await self._clients(prefix, "waiting"))["clients"]
+                }
+        return [row | {"name": name, "queued": queued.get(row.get("client_id", ""))} for name, row in rows.items()]
+
     async def cluster(self) -> Document:
-        own, clients = await self.status(), None
-        status = await self.answers.get("links", lambda: asyncio.to_thread(with_link_faults, own), FRESH_S)
+        status, clients = await self.status_with_links(), None
         with contextlib.suppress(KittiwakeError):  # this screen must still work when a connection point hangs
             clients = await self._clients("", "waiting")
         return cluster_screen(status, clients, self._samples, time.time())
@@ -84,7 +114,9 @@ class ClusterWatch:
 
     async def clients(self, prefix: str, order: str) -> Document:
         busiest = await self.answers.get("busiest", lambda: self.admin().busiest(10), FRESH_S)
-        return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"]}
+        sinks = (await self.status()).get("sinks", {}).values()
+        failing = [row.get("client_id") for row in sinks if row["state"] in FAILING]
+        return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"], "failing_sinks": failing}
 
     async def payloads(self) -> Document:
         return await self.answers.get("payloads", self.admin().payloads, 2 * FRESH_S)

@@ -81,8 +81,9 @@ function rowView(client) {
 }
 
 /** Return the CSS class and label for a client's state. @param {any} client */
-function stateOf({ holds_publishers, connected, reads, behind, waiting, notifications_per_s, subscriptions }) {
+function stateOf({ client_id, holds_publishers, connected, reads, behind, waiting, notifications_per_s, subscriptions }) {
   if (holds_publishers) return ["bad", "holds up publishers"];
+  if (clients.data.failing_sinks.includes(client_id)) return ["bad", "failing sink"];
   if (!connected) return ["", "not connected"];
   if (!reads) return ["bad", "does not read"];
   if (behind) return ["warn", "behind"];

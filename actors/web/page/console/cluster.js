@@ -1,4 +1,4 @@
-// The Cluster screen: current problems, the four layers in pipeline order, and data losses.
+// The Cluster screen: the rates, the four layers in pipeline order, and data losses.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import {
@@ -19,15 +19,15 @@ const OVERLOADED = 0.85;
 
 const overview = new Query("overview");
 
-export const question = "Is everything being delivered?";
+export const question = "How busy are the four layers?";
 export const refresh = () => overview.load();
 
 export function view() {
   if (!overview.data) return failureView(overview);
-  const { findings, publications_per_s, notifications_per_s, delay_ms, books, layers, losses, operation } = overview.data;
+  const { publications_per_s, notifications_per_s, delay_ms, books, layers, losses, operation } = overview.data;
   const { clients, durable_sessions } = overview.data;
   return html`
-    ${overview.failure ? failureView(overview) : answerView(findings)}
+    ${failureView(overview)}
     <div class="columns four">
       ${figure("Publications per second", count(publications_per_s), `${count(books.in_flight)} in flight`)}
       ${figure("Notifications per second", count(notifications_per_s), `${plural(books.matched, "publication")} matched so far`)}
@@ -48,18 +48,6 @@ export function view() {
       </section>
     </div>
     ${commandView("In a terminal", "top")}`;
-}
-
-/** @param {{level: string, text: string, see?: string}[]} findings the worst first */
-function answerView(findings) {
-  if (!findings.length) {
-    return html`<p class="answer good"><b>Yes.</b> All slices answer, no sink, condition or uplink is stuck, and nothing was lost recently.</p>`;
-  }
-  return html`<ul class="answer ${findings[0].level}">
-    <li><b>${findings[0].level === "bad" ? "No." : "This needs attention."}</b></li>
-    ${findings.map(({ text, see }) =>
-      html`<li>${text} ${see ? html`<a href="#/${see}">${see === "size" ? "See the sizes" : "See who"}</a>` : nothing}</li>`)}
-  </ul>`;
 }
 
 /** @param {string} name @param {string} value @param {string} note */

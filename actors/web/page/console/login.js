@@ -31,7 +31,7 @@ export function loginView(proceed) {
   }
 
   return html`<section class="card stack login">
-    <h1>Operators' console</h1>
+    <h1>Console</h1>
     ${tried || session.token ? html`<p class="failure" role="alert">${capital(error)}.</p>` : nothing}
     ${users
       ? html`<form class="stack" method="post" @submit=${logIn}>
@@ -42,7 +42,7 @@ export function loginView(proceed) {
       : nothing}
     <form class="stack" method="post" @submit=${useKey}>
       <p class="muted">
-        ${users ? "Or open" : "Open"} the link that <code>kittiwake up</code> has printed. Its key is also in the file
+        ${users ? "An operator can also open" : "Open"} the link that <code>kittiwake up</code> has printed. Its key is also in the file
         <code>console.key</code> in the data directory.
       </p>
       <label>Key <input name="key" type="password" autocomplete="off" required></label>

@@ -6,10 +6,12 @@ import * as alarms from "./alarms.js";
 import * as clients from "./clients.js";
 import * as cluster from "./cluster.js";
 import * as devices from "./devices.js";
+import * as health from "./health.js";
 import { loginView } from "./login.js";
 import { capital, clock } from "./parts.js";
 import * as payloads from "./payloads.js";
 import { ask, Query, session, setToken } from "./session.js";
+import * as sinks from "./sinks.js";
 import * as size from "./size.js";
 import * as trying from "./try.js";
 import * as why from "./why.js";
@@ -23,13 +25,25 @@ import * as why from "./why.js";
  */
 
 /** @type {Record<string, ConsoleScreen>} */
-const SCREENS = { cluster, devices, alarms, size, clients, payloads, try: trying, why };
+const SCREENS = { health, cluster, devices, alarms, sinks, clients, payloads, size, try: trying, why };
+/** The screens of restricted users. The server refuses them the data of the others. */
+const FOR_ALL = ["health", "devices", "alarms"];
+/** @type {ConsoleScreen} */
+const FORBIDDEN = {
+  question: "This screen is for operators",
+  view: () => html`<p class="card">It shows the whole cluster. <a href=${link("health")}>Go to the first screen</a></p>`,
+  refresh() {},
+};
 const REFRESH_MS = 1000;
 
 const status = new Query("status");
-let name = "cluster";
+let name = "health";
 let paused = false;
+let hasShownData = false;
 let silentSinceS = 0;
+
+const isPermitted = (/** @type {string} */ one) => session.about?.operator || FOR_ALL.includes(one);
+const openScreen = () => (isPermitted(name) ? SCREENS[name] : FORBIDDEN);
 
 function navigate() {
   if (location.hash.length > 1 && !location.hash.startsWith("#/")) {
@@ -38,7 +52,7 @@ function navigate() {
   }
   SCREENS[name].leave?.();
   readAddress();
-  name = Object.hasOwn(SCREENS, screenName()) ? screenName() : "cluster";
+  name = Object.hasOwn(SCREENS, screenName()) ? screenName() : "health";
   resume();
   if (session.about && document.activeElement === document.body) document.querySelector("h1")?.focus();
 }
@@ -50,14 +64,20 @@ function resume() {
 }
 
 async function refresh() {
+  // The screens still hold what they have loaded, which another user or a narrower role must not see.
+  if (hasShownData && (session.denied || !session.about || (status.data && status.data.view !== session.about.view))) {
+    clearInterval(timer);
+    return location.reload();
+  }
   if (session.denied) return;
   if (!session.about) {
     const about = await ask("about");
     if (about.error) return session.redraw();
     session.about = about;
+    hasShownData = true;
   }
   status.load();
-  SCREENS[name].refresh();
+  openScreen().refresh();
 }
 
 function togglePause() {
@@ -70,38 +90,39 @@ function togglePause() {
 async function logOut() {
   await ask("logout");
   setToken("");
-  location.reload(); // discards the data that the screens have loaded
+  refresh();
 }
 
 /** Return the colour and the text of the header's status. */
-function health() {
+function headerStatus() {
   silentSinceS = status.failure ? silentSinceS || Date.now() / 1000 : 0;
   if (paused) return ["warn", "updates paused"];
   if (status.failure) return ["bad", `no answer since ${clock(silentSinceS)}`];
   if (!status.data) return ["", "connecting"];
-  const { state, lost } = status.data;
+  const { state, lost, healthy } = status.data;
   if (lost) return ["bad", `${state}, ${lost} lost`];
-  return [state === "serving" ? "good" : "warn", state];
+  if (state !== "serving") return ["warn", state];
+  return healthy ? ["good", "healthy"] : ["bad", "unhealthy"];
 }
 
 function controls() {
   const { grafana, user } = session.about;
-  const [level, text] = health();
+  const [level, text] = headerStatus();
   const tab = (/** @type {string} */ one) =>
     html`<a href=${link(one)} aria-current=${one === name ? "page" : nothing}>${capital(one)}</a>`;
   return html`
     <bdi class="muted">${session.about.name}</bdi>
-    <nav class="tabs" aria-label="Screens">${Object.keys(SCREENS).map(tab)}</nav>
     <p class="status ${level}" role="status">${text}</p>
     <a href="./">Map</a>
     ${grafana ? html`<a href=${grafana}>Grafana</a>` : nothing}
     <button @click=${togglePause}>${paused ? "Resume" : "Pause"} updates</button>
-    <button @click=${logOut}>Log out ${user}</button>`;
+    <button @click=${logOut}>Log out <bdi>${user}</bdi></button>
+    <nav aria-label="Screens"><div class="tabs">${Object.keys(SCREENS).filter(isPermitted).map(tab)}</div></nav>`;
 }
 
 session.redraw = () => {
   const isOpen = session.about && !session.denied;
-  const screen = SCREENS[name];
+  const screen = openScreen();
   document.title = isOpen ? `${capital(name)} · ${session.about.name} · Kittiwake` : "Kittiwake console";
   const page = html`
     <header class="top">
@@ -114,5 +135,5 @@ session.redraw = () => {
 addEventListener("hashchange", navigate);
 addEventListener("chosen", resume);
 document.addEventListener("visibilitychange", () => document.hidden && SCREENS[name].leave?.());
-setInterval(() => paused || document.hidden || refresh(), REFRESH_MS);
+const timer = setInterval(() => paused || document.hidden || refresh(), REFRESH_MS);
 navigate();

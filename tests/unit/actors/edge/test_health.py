@@ -17,6 +17,7 @@ from actors.links.health import links_directory, with_link_faults
 from actors.storage.session_stores import read_dead_letters
 from actors.web.console.overview import cluster_screen
 from actors.web.console.watch import ClusterWatch
+from actors.web.site import Site as WebSite
 from cluster import connect, health
 from cluster.coordinator import start_gate
 from cluster.coordinator.machine import Coordinator
@@ -127,7 +128,7 @@ async def test_the_status_and_the_console_include_the_links_of_the_cluster(tmp_p
         for cluster in (broker.coordinator.status()["id"], "another"):
             (directory := links_directory() / f"{cluster}-to-there").mkdir(parents=True)
             await stack.enter_async_context(serving_uplink(directory, None, lambda: stalled))
-        (fault,) = (await ClusterWatch(lambda: broker.admin).cluster())["findings"]
+        (fault,) = (await ClusterWatch(WebSite(broker.config, connect, admin=broker.admin)).cluster())["findings"]
         assert "Link to there has made no progress" in fault["text"]
         await stack.aclose()
         status = broker.coordinator.status()

@@ -1,0 +1,88 @@
+// The Sinks screen: each sink's state, backlog, last error and dead letters, with buttons to test and to resend.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import { ago, capital, commandView, count, failureView, period, plural, publicationView } from "./parts.js";
+import { Change, Query, session } from "./session.js";
+
+/** @type {Record<string, string>} */
+const LEVELS = { running: "good", starting: "warn", retrying: "warn", disabled: "" };
+
+const sinks = new Query("sinks");
+/** @type {Map<string, Change>} the latest test or resend of each sink */
+const changes = new Map();
+
+export const question = "Do the sinks reach their destinations?";
+export const refresh = () => sinks.load();
+
+export function view() {
+  const rows = sinks.data?.sinks;
+  return html`
+    ${failureView(sinks)}
+    ${rows?.length === 0
+      ? html`<p class="card">No sink is configured. The section <code>sinks</code> of the configuration file forwards
+          readings and alarms to webhooks, chats, PostgreSQL and Kafka.</p>`
+      : rows?.map(sinkView)}
+    ${commandView("In a terminal", "sink list")}`;
+}
+
+/** @param {{state: string}} sink */
+export const stateView = ({ state }) => html`<span class="badge ${LEVELS[state] ?? "bad"}">${state}</span>`;
+
+/** @param {any} sink @param {number} place */
+function sinkView(sink, place) {
+  const { name, kind, filter, state, queued, lag_s, delivered, dropped, gaps, unsent, letters, error, last_failure } = sink;
+  const numbers = {
+    Queued: count(queued),
+    "Oldest waits": lag_s >= 1 ? period(lag_s) : "–",
+    Delivered: count(delivered),
+    "Last delivery": sink.last_success ? ago(sink.last_success) : "–",
+    "Dead letters": count(unsent),
+    Dropped: gaps ? `${count(dropped)} and ${plural(gaps, "gap")}` : count(dropped),
+  };
+  return html`<section class="card stack" aria-labelledby="sink-${place}">
+    <div class="controls">
+      <div>
+        <h2><bdi id="sink-${place}">${name}</bdi> ${stateView(sink)}</h2>
+        ${kind ? html`<p class="muted">${capital(kind)}, for <code>${filter}</code></p>` : nothing}
+      </div>
+      ${session.about.may_operate
+        ? html`<p>${buttonView(name, "sink-test", "Send a test")} ${unsent ? buttonView(name, "sink-resend", `Resend ${plural(unsent, "dead letter")}`) : nothing}</p>`
+        : nothing}
+    </div>
+    <div role="status" class="outcome">${outcomeView(changes.get(name))}</div>
+    <dl class="numbers">${Object.entries(numbers).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl>
+    ${error
+      ? html`<p class=${state === "running" ? "muted" : "failure"}><b>Last error${last_failure ? `, ${ago(last_failure)}` : ""}:</b> ${error}</p>`
+      : nothing}
+    ${unsent
+      ? html`<details>
+          <summary>${unsent > letters.length ? `The newest ${letters.length} dead letters` : "The dead letters"}</summary>
+          <ul class="rows">${letters.map((/** @type {any} */ one) => html`<li>${publicationView(one)}<span class="muted">${capital(one.reason)}</span></li>`)}</ul>
+        </details>`
+      : nothing}
+  </section>`;
+}
+
+/** @param {string} name the sink @param {string} request @param {string} text */
+function buttonView(name, request, text) {
+  function send() {
+    if (changes.get(name)?.busy) return;
+    const change = new Change(request);
+    changes.set(name, change);
+    change.send({ name });
+  }
+  // A disabled button would lose the keyboard's focus.
+  return html`<button aria-disabled=${changes.get(name)?.busy ?? false} @click=${send}>${text}</button>`;
+}
+
+/** @param {Change | undefined} change */
+function outcomeView(change) {
+  if (!change) return nothing;
+  const { name, busy, failure, data } = change;
+  if (busy) return html`<p class="answer">Sending…</p>`;
+  if (failure) return html`<p class="failure">${name === "sink-test" ? "The test" : "Resending"} has failed: ${failure.error}</p>`;
+  if (name === "sink-test") return html`<p class="answer good">${capital(data.text)}.</p>`;
+  return html`<p class="answer ${data.obstacles.length ? "warn" : "good"}">
+    Queued ${plural(data.resent, "dead letter")} again. ${data.obstacles.map((/** @type {string} */ one) => `${one}. `)}
+  </p>`;
+}
