@@ -116,12 +116,12 @@ def local_client(
 
 
 def internal_client(config: Config, name: str, **options: Any) -> Client:
-    """Like `local_client`, but log in as the cluster's own user, with the client id `kittiwake/NAME`."""
+    """Like `local_client`, but log in as the cluster's own user, by default with the client id `kittiwake/NAME`."""
 
     def secret() -> str:  # read for each connection, because it changes when the cluster restarts
         return internal_secret(bytes.fromhex(run_file_of(config).secret))
 
-    port, client_id = config.client_port, f"{INTERNAL_USER}/{name}"
+    port, client_id = config.client_port, options.pop("client_id", f"{INTERNAL_USER}/{name}")
     if port.tls is None and not is_loopback(port.host) and not has_users(config):
         return local_client(config, client_id=client_id, **options)  # the secret would cross the network in clear
     return local_client(config, user=INTERNAL_USER, password=secret, client_id=client_id, **options)

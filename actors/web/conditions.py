@@ -27,7 +27,7 @@ from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
 from cluster.turns import in_turns
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, reserved_names
 
 log = logging.getLogger("kittiwake.web")
 
@@ -48,9 +48,12 @@ MARGIN_S: Final = 5
 
 
 class ConditionAlarms:
-    """Handles `GET /conditions` for one visitor's view, while `run` is running."""
+    """Follows one visitor's alarms while `run` is running, for `GET /conditions` or for the console.
 
-    def __init__(self, site: Site, visitor: Visitor, quantities: Collection[str]) -> None:
+    `quantities` are those of the map. The console passes None: it gets all values of all conditions, and no past.
+    """
+
+    def __init__(self, site: Site, visitor: Visitor, quantities: Collection[str] | None) -> None:
         self._site = site
         self._visitor = visitor
         self._quantities = quantities
@@ -67,12 +70,17 @@ class ConditionAlarms:
         self._body, self._body_s = b"", -math.inf
         self._answered.clear()
 
-    async def serve(self, _: web.Request) -> web.Response:
+    async def active(self) -> tuple[str, Collection[Result]]:
+        """Return the state (`live`, `loading` or `unavailable`), and the results that started the active alarms."""
         self._wanted_s = time.monotonic()
         self._wanted.set()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_S):
                 await self._answered.wait()
+        return self._state, self._active.starts.values()
+
+    async def serve(self, _: web.Request) -> web.Response:
+        await self.active()
         if time.monotonic() - self._body_s > FRESH_S:
             self._body, self._body_s = self._document(), time.monotonic()
         response = web.Response(body=self._body, content_type="application/json", headers={"Cache-Control": "no-store"})
@@ -128,11 +136,12 @@ class ConditionAlarms:
         self._answered.set()
         if self._state != "live" and self._warning != (warning := str(error)):
             self._warning = warning
-            log.warning("the map gets no alarms for the user %r: %s", self._visitor.user, warning)
+            log.warning("the web page gets no alarms for the user %r: %s", self._visitor.user, warning)
 
     async def _connect(self) -> None:
         """Follow the results until nobody looks at them. Raises KittiwakeError if some may have been missed."""
-        names = self._site.config.web.conditions
+        is_map = self._quantities is not None
+        names = self._site.config.web.conditions if is_map else None
         if names == []:
             raise FilterError("web.conditions is empty")
         named = F[NAME_ATTRIBUTE].is_string() if names is None else F[NAME_ATTRIBUTE].in_(names)
@@ -149,7 +158,7 @@ class ConditionAlarms:
                 self._active, self._state, self._warning = active, "live", ""
                 self._answered.set()
                 readers.append(tasks.create_task(self._read(subscription, active, outdated)))
-                if past is None or (past.done() and reconnections != client.reconnections):
+                if is_map and (past is None or (past.done() and reconnections != client.reconnections)):
                     past, reconnections = tasks.create_task(self._load_past(client, text)), client.reconnections
                 await asyncio.sleep(RENEW_MIN_S)
                 if len(readers) > 1:
@@ -206,6 +215,7 @@ class ConditionAlarms:
         station = attributes.get(self._columns.station)
         is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
         readings = readings_of(attributes, self._columns, one.time)
-        values = tuple((each.quantity, each.value) for each in readings if each.quantity in self._quantities)
+        wanted = attributes.keys() - reserved_names(name) if self._quantities is None else self._quantities
+        values = tuple((each.quantity, each.value) for each in readings if each.quantity in wanted)
         key, shown = str(attributes.get("key", "")), station_name(station) if is_key else None
         return Result(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, shown, values)

@@ -47,6 +47,7 @@ from cluster.users.secrets import StoredSecret, parse_secret
 from cluster.users.template import CLIENT, uses_client
 from cluster.users.tokens import TokenError, TokenValidator
 from cluster.wire.mqtt_state import GuestLogin
+from cluster.wire.results import ACKNOWLEDGER
 
 WRONG: Final = "the name or the secret is wrong"
 NOBODY: Final = "this cluster has users: log in with a user name and password"
@@ -500,7 +501,7 @@ class Gate:
         if entry is not None and not entry.may_use(request.listener):
             return _wrong(_other_listener(request))
         client_id = prefix + request.client_id if request.client_id.startswith("/") else request.client_id
-        if client_id.partition("/")[0] != prefix:
+        if client_id.partition("/")[0] != prefix and (user, client_id) != (INTERNAL_USER, ACKNOWLEDGER):
             reason = f"user {user!r} may use the client ids {prefix!r} and '{prefix}/...'"
             return LoginRefused("client_id", reason, f"the client id {client_id!r}")
         if request.listener not in ("", SDK_LISTENER) and client_id != prefix:  # firmware dictates an MQTT client id

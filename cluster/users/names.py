@@ -11,7 +11,7 @@ from typing import Final
 
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.config.sinks import SESSION_PREFIX
-from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
+from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX, SHARED_PREFIX
 
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
 """Role names, and the user names that a token or the external user directory may assert."""
@@ -47,6 +47,8 @@ def prefix_of(user: str) -> str:
 
 def owner_of(client_id: str) -> str:
     """Return the name of the user who owns a client id."""
+    if client_id == ACKNOWLEDGER:
+        return INTERNAL_USER
     return client_id.partition("/")[0].replace("%2F", "/").replace("%25", "%")
 
 

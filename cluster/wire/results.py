@@ -16,6 +16,11 @@ PUBLISHER_PREFIX: Final = "condition/"
 SHARED_PREFIX: Final = "shared:"
 CLIENT_EVENTS: Final = "$clients"
 """The built-in condition whose results are the connects and disconnects of clients."""
+ACKNOWLEDGER: Final = f"{PUBLISHER_PREFIX}{SHARED_PREFIX}$acknowledged"
+"""The client id under which the cluster's own user publishes that an alarm was acknowledged.
+
+It is named like a shared rule, so that no ordinary subscriber, rule or sink receives those publications.
+"""
 HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE

@@ -38,7 +38,7 @@ from cluster.messages import (
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
-from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
 
 HOLD_MS, ASK_AGAIN_MS = 4000, 200
 """With shared ports: how long a login waits for its durable session's connection point, and how often it asks.
@@ -114,7 +114,8 @@ class Login:
             raise Refusal("version", f"protocol version {hello.version}, this cluster speaks {frames.VERSION}")
         if not 1 <= len(hello.client_id.encode()) <= 128 or not hello.client_id.isprintable():
             raise Refusal("client_id", "a client id has 1 to 128 bytes, all printable")
-        if hello.client_id.startswith(PUBLISHER_PREFIX):
+        acknowledges = hello.client_id == ACKNOWLEDGER and not hello.durable and not connection.is_mqtt
+        if hello.client_id.startswith(PUBLISHER_PREFIX) and not acknowledges:
             raise Refusal("client_id", f"client ids that begin with {PUBLISHER_PREFIX!r} belong to defined conditions")
         if not 0 <= hello.instance < 1 << 64:
             raise Refusal("malformed", "an instance is 0 <= instance < 2**64")

@@ -1,0 +1,240 @@
+"""The console's Alarms screen, on a real broker: conditions, their trials on the past, and acknowledgements."""
+
+import asyncio
+import contextlib
+import math
+import time
+
+import pytest
+import yaml
+from playwright.async_api import expect
+
+from actors.web.console.alarms import acknowledgements, screen, trial
+from actors.web.console.key import new_key
+from cluster.client import connect
+from cluster.config import config_from
+from cluster.errors import KittiwakeError
+from cluster.wire.frames import Facts
+from cluster.wire.results import ACKNOWLEDGER, fact_attributes
+from tests.edge_broker import edge_broker
+from tests.web import fleet_site
+from tests.web.browser import opened
+from tests.web.fleet_site import WARM, fleet_of, truck
+from tests.web.test_console_page import check_screen
+
+STORED = {"output": {"path": "output", "all": True}}
+HOSTILE = "<img src=x onerror=alert(1)>1"
+CUSTOMER = {"receive": 'customer == "{user}" or (condition == "city" and exists condition_scope)', "define": "own"}
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(screen, "ALARMS_FRESH_S", 0)
+    monkeypatch.setitem(fleet_site.ROLES, "customer", CUSTOMER | {"past": "1h"})
+
+
+async def console_as(fleet, user=None):
+    """Return a function that makes the console's requests as a user, or with the key."""
+    http, headers = await fleet.visitor(), {}
+
+    async def ask(request, status=200, **body):
+        answer = await http.post(f"/cluster/{request}", json=body, headers=headers)
+        assert answer.status == status, await answer.text()
+        return await answer.json()
+
+    token = (await ask("login", user=user, password=user[::-1]))["token"] if user else new_key(fleet.broker.config)
+    headers["Authorization"] = f"Bearer {token}"
+    return ask
+
+
+async def alarms_become(ask, expected):
+    """Wait until the alarms are `expected`, a map from "condition key" to who has acknowledged, and return them."""
+    seen = None
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(20):
+            while seen != expected:
+                await asyncio.sleep(0.01)
+                found = {f"{one['condition']} {one['key']}".strip(): one for one in (await ask("alarms"))["alarms"]}
+                seen = {name: one["acknowledged"] and one["acknowledged"]["by"] for name, one in found.items()}
+    assert seen == expected
+    return found
+
+
+async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activation(tmp_path, monkeypatch):
+    monkeypatch.setattr(acknowledgements, "SETTLED_S", 0)
+    conditions = {"conditions": {"warm": WARM, "city": "temp is number then when max(temp) > 8 per all"}}
+    own, other = "warm acme, acme-1", "warm bolt, bolt-1"
+    async with fleet_of(tmp_path, conditions) as fleet:
+        key, acme, bolt, portal = [await console_as(fleet, user) for user in (None, "acme", "bolt", "portal")]
+        readings = await fleet.boss.subscribe("true")
+        await fleet.boss.publish_many([truck("acme-1", 9), truck("bolt-1", 9)])
+        found = await alarms_become(key, {own: None, other: None, "city": None})
+        await alarms_become(acme, {own: None, "city": None})
+        assert found[own]["values"] == [["temp", 9]]
+
+        await acme("alarm-acknowledge", 400, activation=found[other]["activation"])
+        await portal("alarm-acknowledge", 403, activation=found["city"]["activation"])
+        before_s = time.time()
+        for ask, name in ((acme, own), (acme, "city"), (key, own), (key, other)):
+            await ask("alarm-acknowledge", activation=found[name]["activation"])
+        everybodys = {own: "acme", other: "the console key", "city": "acme"}
+        at_s = (await alarms_become(key, everybodys))[own]["acknowledged"]["at_s"]
+        assert before_s <= at_s <= time.time()
+        await alarms_become(bolt, {other: "the console key", "city": None})
+
+        await fleet.boss.publish({"last": True})
+        assert [(await anext(readings)).attributes.get("truck") for _ in range(3)] == ["acme-1", "bolt-1", None]
+        for text in ("true", "exists condition", "missing condition", "exists record"):
+            retained = await (await fleet.boss.subscribe(text, initial="valid")).caught_up()
+            assert ACKNOWLEDGER not in {one.publisher for one in retained}
+        async with connect(fleet.broker.url, user="bolt", password="tlob") as client:
+            assert await (await client.subscribe(acknowledgements.FILTER, initial="valid")).caught_up() == []
+        with pytest.raises(KittiwakeError, match="may use the client ids"):
+            async with connect(fleet.broker.url, user="boss", password="ssob", client_id=ACKNOWLEDGER):
+                pass
+
+    async with fleet_of(tmp_path, conditions) as fleet:
+        key = await console_as(fleet)
+        assert (await alarms_become(key, everybodys))[own]["acknowledged"]["at_s"] == at_s
+        await fleet.boss.publish_many([truck("acme-1", 4), truck("acme-1", 10)])
+        again = await alarms_become(key, everybodys | {own: None})
+        await key("alarm-acknowledge", 400, activation=found[own]["activation"])
+        await key("alarm-acknowledge", activation=again[own]["activation"])
+        await alarms_become(key, everybodys | {own: "the console key"})
+        assert len(await (await fleet.boss.subscribe(acknowledgements.FILTER, initial="valid")).caught_up()) == 3
+
+
+async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tmp_path):
+    async with edge_broker(tmp_path) as broker:
+        store = acknowledgements.Acknowledgements(broker.config)
+        await store.add(("warm", 1, 5.0), "ana", "all", None)
+        async with connect(broker.url) as reader:
+            (real,) = await (await reader.subscribe(acknowledgements.FILTER, initial="valid")).caught_up()
+        facts = fact_attributes(acknowledgements.NAME, "all", Facts(0, "acknowledged", None, 1, 0, 0, False))
+        changed = facts | real.attributes | {"record": real.attributes["record"].replace("warm", "cold")}
+        instance = acknowledgements.FIRST_INSTANCE
+        async with connect(broker.url, client_id=ACKNOWLEDGER, instance=instance) as publisher:
+            await publisher.publish(changed, valid_for=math.inf)
+        await broker.admin.define("other", WARM)  # makes the broker delete the results of unknown conditions
+        assert list(await store.records()) == [("warm", 1, 5.0)]
+
+
+async def test_conditions_are_managed_under_the_visitors_role(tmp_path):
+    async with fleet_of(tmp_path, {"conditions": {"filed": WARM}}) as fleet:
+        key, acme, bolt = [await console_as(fleet, user) for user in (None, "acme", "bolt")]
+
+        async def listed(ask):
+            return {one["name"]: one["kind"] for one in (await ask("conditions"))["conditions"]}
+
+        assert await listed(acme) == {}
+        await acme("condition-save", name="acme/warm", text=WARM)
+        for ask, name in ((acme, "warm"), (bolt, "acme/warm")):
+            await ask("condition-save", 403, name=name, text=WARM, replace=True)
+            await ask("condition-remove", 403, name=name)
+        assert [await listed(ask) for ask in (acme, bolt)] == [{"acme/warm": "defined"}, {}]
+        assert await listed(key) == {"acme/warm": "defined", "filed": "configured"}
+
+        hot = WARM.replace("8", "20")
+        assert "already defined" in (await acme("condition-save", 503, name="acme/warm", text=hot))["error"]
+        assert "configuration" in (await key("condition-remove", 503, name="filed"))["error"]
+        assert (await key("condition-save", 400, name="bad", text="temp > then"))["position"] == 7
+        await acme("condition-save", name="acme/warm", text=hot, replace=True)
+        await fleet.boss.publish_many([truck("bolt-1", 30), truck("acme-2", 10), truck("acme-1", 30)])
+        filed = {"filed acme, acme-1": None, "filed acme, acme-2": None}
+        await alarms_become(acme, filed | {"acme/warm acme, acme-1": None})
+        assert (await acme("alarms", search="ACME-2"))["found"] == 1
+        await acme("condition-remove", name="acme/warm")
+        await alarms_become(acme, filed)
+
+        text = 'note == "a: #b" and temp > 8 then when temp > 8 per truck'
+        checked = await key("condition-check", name="1", text=text, of=["filed"])
+        copied = config_from({"conditions": {"filed": WARM} | yaml.safe_load(checked["yaml"])["conditions"]})
+        assert (copied.definition("1").text, copied.definition("1").of) == (text, ("filed",))
+        assert len(checked["hints"]) == 1
+
+
+@pytest.mark.slow
+async def test_a_trial_shows_the_alarms_of_the_visitors_past_and_changes_nothing(tmp_path, monkeypatch):
+    async with fleet_of(tmp_path, STORED) as fleet:
+        key, acme, portal = [await console_as(fleet, user) for user in (None, "acme", "portal")]
+        start, temps = int(time.time()) - 3000, {0: 5, 60: 9, 120: 10, 600: 4, 900: 12, 960: 12, 1000: 12}
+        await fleet.boss.publish_many(
+            truck(name, temp, time=start + at) for at, temp in temps.items() for name in ("acme-1", "bolt-1")
+        )
+        text = "temp is number then when temp > 8 lasting 1m per truck at time"
+        found = await acme("condition-trial", name="x", text=text)
+        assert found["rows"] == [{"key": "acme-1", "spans": [[start + 120, start + 600], [start + 960, None]]}]
+        assert (found["period_s"], found["complete"], found["notes"]) == (3600, True, [])
+        found = await key("condition-trial", name="x", text=text.replace("8", "11"))
+        assert (found["alarms"], found["keys"], found["period_s"]) == (2, 2, 7 * 86400)
+        assert (await key("conditions"))["conditions"] == []
+
+        assert "'past'" in (await portal("condition-trial", 403, name="x", text=text))["error"]
+        await key("condition-trial", 400, name="x", text="true then show count()")
+        for wrong, note in (("temp", "No stored reading"), ("truck", "`per` is missing")):
+            assert note in str((await key("condition-trial", name="x", text=text.replace(wrong, "typo")))["notes"])
+        for limit, value, alarms in (("ALARMS_MAX", 3, 3), ("WORK_S", 0, 0)):
+            monkeypatch.setattr(trial, limit, value)
+            found = await key("condition-trial", name="x", text=text)
+            assert (found["complete"], found["alarms"]) == (False, alarms)
+            assert "stopped after" in found["notes"][0]
+
+
+@pytest.mark.slow
+async def test_a_trial_says_that_the_past_is_incomplete(tmp_path):
+    async with fleet_of(tmp_path, {"output": {"path": "output"}}) as fleet:
+        found = await (await console_as(fleet))("condition-trial", name="x", text=WARM)
+        assert "output.all" in found["notes"][0]
+
+
+@pytest.mark.slow
+async def test_an_operator_tunes_saves_acknowledges_and_removes_in_the_browser(tmp_path, browser):
+    quiet = "true then silent 1h per truck"
+    async with (
+        fleet_of(tmp_path, STORED | {"conditions": {"quiet": quiet}}) as fleet,
+        opened(browser, f"{fleet.url}/cluster#{new_key(fleet.broker.config)}") as page,
+    ):
+        await fleet.boss.publish_many(truck(name, temp) for temp in (9, 4, 12, 4) for name in ("acme-1", HOSTILE))
+        await page.get_by_role("navigation").get_by_role("link", name="Alarms").click()
+        await page.get_by_role("link", name="New condition").click()
+        for label, value in (("Name", "warm"), ("Attribute", "temp"), ("Threshold", "8")):
+            await page.get_by_label(label, exact=True).fill(value)
+        await expect(page.locator("dd.rule-text")).to_have_text("temp is number then when temp > 8 per truck")
+        await expect(page.get_by_text("4 alarms for 2 devices")).to_be_visible()
+        await page.get_by_label("Threshold").fill("10")
+        await expect(page.get_by_text("2 alarms for 2 devices")).to_be_visible()
+        await expect(page.get_by_role("rowheader", name=HOSTILE)).to_be_visible()
+        await check_screen(page)
+        await page.get_by_role("button", name="Save").click()
+        await expect(page.get_by_text("The condition warm is saved and running.")).to_be_visible()
+
+        await fleet.boss.publish_many([truck("acme-1", 11), truck(HOSTILE, 11), truck("acme-2", 9)])
+        await page.get_by_role("button", name=f"Acknowledge warm {HOSTILE}").click()
+        await expect(page.get_by_text("2 active alarms, 1 not acknowledged.")).to_be_visible()
+        await expect(page.get_by_role("listitem").filter(has_text=HOSTILE)).to_contain_text("by the console key")
+        await check_screen(page)
+
+        await page.get_by_role("link", name="quiet", exact=True).click()
+        await expect(page.get_by_label("Silent for")).to_have_value("1h")
+        await expect(page.get_by_role("button", name="Copy YAML")).to_be_visible()
+        assert yaml.safe_load(await page.locator(".yaml pre").inner_text()) == {"conditions": {"quiet": quiet}}
+        await expect(page.get_by_role("button", name="Save")).to_have_count(0)
+        await page.go_back()
+
+        await page.get_by_role("link", name="warm", exact=True).click()
+        await expect(page.get_by_label("Threshold")).to_have_value("10")
+        await page.get_by_label("Raise an alarm when").select_option("text")
+        await page.get_by_role("textbox", name="Rule").fill("temp is number then when temp > per truck")
+        await expect(page.get_by_role("alert").locator("mark")).to_be_visible()
+        changed = "temp is number then when mean(temp, 1h) > 20 per truck"
+        await page.get_by_role("textbox", name="Rule").fill(changed)
+        await page.get_by_role("button", name="Save").click()
+        await expect(page.get_by_text("No alarm is active.")).to_be_visible()
+        await expect(page.get_by_text(changed)).to_be_visible()
+
+        await page.get_by_role("link", name="warm", exact=True).click()
+        await expect(page.get_by_role("textbox", name="Rule")).to_have_value(changed)
+        await page.get_by_role("button", name="Remove", exact=True).click()
+        await page.get_by_role("button", name="Remove for good").click()
+        await expect(page.get_by_text("The condition warm is removed.")).to_be_visible()
+        assert [one["name"] for one in await fleet.broker.admin.conditions()] == ["quiet"]
