@@ -171,8 +171,12 @@ async def test_a_trial_shows_the_alarms_of_the_visitors_past_and_changes_nothing
 
         assert "'past'" in (await portal("condition-trial", 403, name="x", text=text))["error"]
         await key("condition-trial", 400, name="x", text="true then show count()")
-        for wrong, note in (("temp", "No stored reading"), ("truck", "`per` is missing")):
+        for wrong, note in (("temp", "No reading"), ("truck", "has typo and has time")):
             assert note in str((await key("condition-trial", name="x", text=text.replace(wrong, "typo")))["notes"])
+        found = await key("condition-trial", name="x", text=text.replace("8", "80"))
+        assert (found["alarms"], found["notes"]) == (0, [])
+        await asyncio.sleep(0.05)
+        assert (await acme("condition-trial", name="x", text="true then silent 10ms per truck"))["keys"] == 1
         for limit, value, alarms in (("ALARMS_MAX", 3, 3), ("WORK_S", 0, 0)):
             monkeypatch.setattr(trial, limit, value)
             found = await key("condition-trial", name="x", text=text)

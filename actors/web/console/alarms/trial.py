@@ -17,9 +17,11 @@ from cluster.admin import Document
 from cluster.client import Client, Notification, Subscription
 from cluster.conditions.definition import subscription_text
 from cluster.errors import FilterError, RefusedError
+from cluster.folding.keys import AttributeKey
 from cluster.folding.skips import REASONS
 from cluster.folding.subscription import read_subscription
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.printer import name_text
 from cluster.messages import Definition
 from cluster.turns import in_turns
 
@@ -35,9 +37,13 @@ class Trial:
 
     def __init__(self, definition: Definition, period_s: float) -> None:
         self._text = subscription_text(replace(definition, past=""))
-        self._filter, rule = read_subscription(self._text, WIDEST_LIMITS)
+        filter, rule = read_subscription(self._text, WIDEST_LIMITS)
         if rule is None or rule.rule not in STARTS.values():
             raise FilterError("only rules with `when` or `silent` raise alarms, so there is nothing to draw")
+        # The broker reports skipped readings only periodically, which a short trial does not wait for.
+        needed = [part.name for part in (rule.per.parts if rule.per else ()) if isinstance(part, AttributeKey)]
+        self._needed = [name_text(name) for name in (*needed, rule.at) if name is not None]
+        self._usable = " and exists ".join((f"({filter})", *self._needed))
         self._period_s = period_s
         self._notes: dict[str, str] = {}
         self._spans: dict[object, list[list[float | None]]] = {}
@@ -79,9 +85,10 @@ class Trial:
             for reason in results.skipped:
                 self._notes[reason] = f"The rule skipped readings: {REASONS.get(reason, reason)}."
         if not self._alarms:  # a misspelt attribute must not look like a quiet week
-            async with await self._subscribe(client, self._filter) as readings:
+            async with await self._subscribe(client, self._usable) as readings:
                 if not await readings.take(1):
-                    self._notes["empty"] = "No stored reading of this period matches the filter. Check the names."
+                    having = "".join(f" and has {name}" for name in self._needed)
+                    self._notes["empty"] = f"No reading of this period matches the filter{having}. Check the names."
         return True
 
     async def _subscribe(self, client: Client, text: str) -> Subscription:

@@ -15,7 +15,9 @@ export const question = "Which alarms are active?";
 const isEditing = () => Boolean(chosen("condition") || chosen("new"));
 
 export function refresh() {
-  conditions.load().then(() => isEditing() && conditions.data && editor.refresh(conditions.data));
+  if (session.about.defines !== "none" || isEditing()) {
+    conditions.load().then(() => isEditing() && conditions.data && editor.refresh(conditions.data));
+  }
   if (isEditing()) return;
   editor.close();
   alarms.load({ search: chosen("search") });
@@ -32,7 +34,7 @@ function activeView() {
   return html`<section class="card stack" aria-labelledby="active" aria-busy=${!alarms.data && !alarms.failure}>
     <div class="controls">
       <h2 id="active">Active alarms</h2>
-      <label ?hidden=${!active && !chosen("search")}>Find by condition or device
+      <label ?hidden=${!active && !chosen("search")}>Find an alarm
         <input type="search" maxlength="200" .value=${chosen("search")}
           @input=${(/** @type {Event} */ event) => choose({ search: typed(event) })}>
       </label>
