@@ -155,11 +155,12 @@ def _setting(topic: str, sample: _Sample) -> str | None:
         return f"{{{entry}}}" if meaning.format == AUTO else f"{{{entry}, format: {meaning.format}}}"
     if sample.problem in (UNKNOWN_ALIASES, TOO_LARGE) or (sample.problem == NO_VALUES and meaning.format == AUTO):
         return None
-    name = _format_that_reads(sample.start)
+    name = format_that_reads(sample.start)
     return None if name in (None, meaning.format) else f"{{{entry}, format: {name}}}"
 
 
-def _format_that_reads(payload: bytes) -> str | None:
+def format_that_reads(payload: bytes) -> str | None:
+    """Return the name of a format that decodes the payload, AUTO for a short text, or None."""
     with suppress(*JSON_ERRORS):
         decode_strict_json(payload)
         return "json"

@@ -211,7 +211,7 @@ async def test_a_request_gets_its_points_or_a_reason(tmp_path, monkeypatch):
             ("quantity=no2", 400, "station"),
             ("station=a&quantity=no2&days=2001", 400, "days"),
             ("station=a&quantity=no2&until=nan", 400, "until"),
-            ("station=a&quantity=lat", 404, "expected one of"),
+            ("station=a&quantity=lat", 404, "or add it to web.quantities"),
             ("station=a&quantity=no2", 503, "too many"),
         ]:
             answer = await http.get(f"/history?{query}")

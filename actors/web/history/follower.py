@@ -65,7 +65,7 @@ EARLIEST_S: Final = -5_364_662_400
 """Readings before the year 1800 are skipped."""
 
 _COLUMNS: Final = ["publisher", "time_accepted", *ATTRIBUTE_COLUMNS]
-_DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
 """A lock for each index file, because users with the same permission share a file."""
 
@@ -205,7 +205,7 @@ class History:
                     if output is None or not await self._step(output, path, permission):
                         break
             except sqlite3.DatabaseError as error:
-                if error.sqlite_errorcode & 0xFF not in _DAMAGED:
+                if error.sqlite_errorcode & 0xFF not in DAMAGED:
                     raise
                 self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
             self.filling = True
@@ -225,7 +225,7 @@ class History:
         positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
         more = False
         for slot, there in output.slots().items():
-            first = max(_resume_at(output, slot, positions.get(slot)), there.first)
+            first = max(resume_at(output, slot, positions.get(slot)), there.first)
             offsets = range(first, min(first + STEP_ROWS, there.next))
             if offsets:
                 self._added_s = time.monotonic()
@@ -304,7 +304,7 @@ def _run(path: Path, query: Callable[[HistoryIndex], T], after_ms: int | None = 
         return query(index)
 
 
-def _resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
+def resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
     """Return the offset at which to resume reading an exit point's log, or 0 if it was deleted and recreated."""
     if position is None or position.next > output.manifest(slot).next:
         return 0

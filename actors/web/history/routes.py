@@ -108,7 +108,8 @@ class ChartRoutes:
             raise _refusal(web.HTTPNotFound, "this page has no history: it has no matched output (output.path)")
         if isinstance(asked, ChartRequest) and asked.quantity not in self._history.quantities:
             offered = ", ".join(sorted(self._history.quantities))
-            raise _refusal(web.HTTPNotFound, f"quantity is {asked.quantity[:100]!r}; expected one of {offered}")
+            reason = f"quantity is {asked.quantity[:100]!r}; expected one of {offered}, or add it to web.quantities"
+            raise _refusal(web.HTTPNotFound, reason)
         if await self._history.past_s() == 0:
             raise _refusal(web.HTTPForbidden, "this user reads no stored publications (the key 'past' of its role)")
         address = visitor_address(request, self._config.web)

@@ -1,0 +1,135 @@
+"""Keeps the index of the devices up to date from the matched output.
+
+The output has no permissions, and two customers may use the same device name. Each distinct `receive` filter therefore
+has an index of its own, as in `history/`, which holds only the readings that match the filter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import math
+import sqlite3
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from actors.web.console.devices.index import DeviceIndex, transaction
+from actors.web.history import follower
+from actors.web.history.index import OutputPosition
+from actors.web.output import open_output
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.users.permission import Permission
+
+T = TypeVar("T")
+log = logging.getLogger("kittiwake.web")
+
+FORMAT: Final = 1
+"""Part of the file's name, so that a release with other tables builds its own index."""
+FRESH_S = 2.0
+"""Minimum time between two updates of an index."""
+PATIENCE_S = 0.3
+"""How long the first requests after a pause wait for the update, before they are answered from the index as it is."""
+
+
+def folder_of(config: Config) -> Path:
+    return config.directory / follower.FOLDER / "devices"
+
+
+def kept_since_s(config: Config) -> float:
+    """Return the time before which devices, gateways and unused indexes are deleted."""
+    return time.time() - config.web.history.raw_days * 86_400
+
+
+class Directory:
+    """The devices that one `receive` filter admits. `writer` is the single thread that updates all directories."""
+
+    def __init__(self, config: Config, permission: Permission, writer: Executor) -> None:
+        self.permitted = permission.receive_form
+        self.clock_s = 0.0
+        """The time up to which the index has every reading. A late index must not make devices look silent."""
+        self.is_filling = True
+        self.failure = ""
+        self.used_s = time.monotonic()
+        self._config, self._writer = config, writer
+        terms = msgspec.json.encode([FORMAT, permission.receives, config.web.readings.station])
+        self._path = folder_of(config) / f"{hashlib.sha256(terms).hexdigest()[:16]}.sqlite"
+        self._updating: asyncio.Task[None] | None = None
+        self._updated_s = self._patient_until_s = -math.inf
+        self._reading, self.scanning = asyncio.Lock(), asyncio.Lock()
+        """One query and one scan for a chart run at a time, so that a customer's requests cannot crowd out others'."""
+
+    async def refresh(self) -> None:
+        """Start an update if one is due."""
+        self.used_s = time.monotonic()
+        idle_s = self.used_s - self._updated_s
+        if self._updating is None or (self._updating.done() and idle_s >= FRESH_S):
+            self._updating = asyncio.create_task(self._update())
+            self._patient_until_s = self.used_s + PATIENCE_S * (idle_s > 3 * FRESH_S)
+        if self._patient_until_s > self.used_s:
+            await asyncio.wait([self._updating], timeout=self._patient_until_s - self.used_s)
+
+    def close(self) -> None:
+        if self._updating is not None:
+            self._updating.cancel()
+
+    async def read(self, query: Callable[[DeviceIndex], T]) -> T:
+        """Run a query on the index. Raises OSError."""
+        async with self._reading:
+            return await asyncio.to_thread(self._run, query)
+
+    async def write(self, change: Callable[[DeviceIndex], T]) -> T:
+        """Change the index. Raises OSError."""
+        return await asyncio.get_running_loop().run_in_executor(self._writer, lambda: self._run(change, writes=True))
+
+    def _run(self, work: Callable[[DeviceIndex], T], *, writes: bool = False) -> T:
+        try:
+            with transaction(self._path, writes=writes) as index:
+                return work(index)
+        except sqlite3.Error as error:
+            if getattr(error, "sqlite_errorcode", 0) & 0xFF in follower.DAMAGED:
+                kept = self._path.replace(f"{self._path}.damaged")
+                log.warning("the index of devices is damaged and is being rebuilt; its file is kept as %s", kept)
+            raise OSError(f"the index of devices cannot be used: {error}") from error
+
+    async def _update(self) -> None:
+        try:
+            has_more = True
+            while has_more:
+                self.clock_s, has_more = await self.write(self._step)
+                self.is_filling, self.failure = has_more, ""
+        except (KittiwakeError, OSError) as error:
+            if self.failure != str(error):
+                log.warning("the list of devices is not up to date: %s", error)
+            self.failure = str(error)
+        self._updated_s = time.monotonic()
+
+    def _step(self, index: DeviceIndex) -> tuple[float, bool]:
+        """Index the next rows of each exit point's log. Return the new clock, and whether more rows remain."""
+        config, oldest_s = self._config, kept_since_s(self._config)
+        lag_s = config.output.commit_age_s
+        clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
+        if (output := open_output(config, lag_s / 2)) is None:
+            return clock_s, False
+        from actors.web.console.devices import scanning
+
+        for slot, there in output.slots().items():
+            first = max(follower.resume_at(output, slot, positions.get(slot)), there.first)
+            unread = [one for one in output.segments(slot, first) if one.time_last_us > oldest_s * 1e6]
+            if not unread:
+                continue
+            first = max(first, unread[0].first)
+            offsets = range(first, min(first + scanning.step_rows(output, slot, first, there.next), there.next))
+            batches = list(scanning.readings_in(output, slot, offsets, self.permitted, config.web.readings.station))
+            accepted_us = max((one.time_last_us for one in unread if one.first < offsets.stop), default=0)
+            index.add(scanning.sightings_in(batches), slot, OutputPosition(offsets.stop, accepted_us))
+            index.trim(oldest_s)
+            if rest := output.segments(slot, offsets.stop):
+                clock_s, has_more = min(clock_s, *(one.time_first_us / 1e6 for one in rest)), True
+        return clock_s, has_more

@@ -1,0 +1,249 @@
+"""The SQLite file with the devices, topics and gateways of one permission. Times are Unix seconds, and all calls block.
+
+Adding is idempotent, and does not depend on the order of the rows. The read position in the output is saved in the same
+transaction. The file outlives the output's rows, so a device stays listed however long it has been silent, up to
+`web.history.raw_days`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import threading
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, Final, Literal, NamedTuple
+
+import msgspec
+
+from actors.web.coverage import OLD_S_MIN
+from actors.web.history.index import OutputPosition
+from actors.web.portal.series import HOUR_S
+from cluster.language.normal import Value
+from cluster.payloads.unread import KEPT_BYTES
+from cluster.wire.content import CONTENT, take_content
+from cluster.wire.origin import ORIGIN_CLUSTER
+from cluster.wire.reserved import INTERNAL
+from cluster.wire.results import HIDDEN
+
+ROWS_MAX = {"device": 100_000, "topic": 300_000, "gateway": 10_000}
+"""The capacity of each table. Beyond it, the rows that have been silent longest are deleted."""
+VALUES_MAX = 200
+"""Maximum number of a device's attributes. Those that it has sent most recently are kept."""
+NAME_CHARACTERS: Final = 256
+"""Longer names, topics and texts are shortened."""
+BEAT_S, BEATS = 10, 9
+"""A device's interval comes from the last BEATS periods of BEAT_S in which it published, so a burst counts once."""
+PAGE_ROWS: Final = 50
+
+Order = Literal["silent", "newest", "name"]
+_ORDERS: Final = {
+    "silent": "due >= :clock, iif(due < :clock, seen, 0), name",
+    "newest": "seen desc, name",
+    "name": "name",
+}
+
+_SCHEMA: Final = """
+pragma journal_mode = wal;
+pragma synchronous = normal;
+create table if not exists device (name text primary key, seen real, due real, words text, record blob);
+create table if not exists topic (name text, device text, seen real, primary key (name, device));
+create table if not exists gateway (name text primary key, seen real);
+create table if not exists upto (slot int primary key, next int, accepted_us int);
+"""
+_SEEN_AGAIN: Final = "on conflict do update set seen = max(seen, excluded.seen)"
+_FOUND: Final = "device.seen > :since and instr(words, :search) and (not :silent or due < :clock)"
+# "0" follows "/", so the range holds the topics below a level.
+_BELOW: Final = (
+    "topic.seen > :since and topic.name >= :topic and topic.name < substr(:topic, 1, length(:topic) - 1) || '0'"
+)
+
+
+class Sighting(NamedTuple):
+    """A row of the output, with the last periods of BEAT_S in which its device has published."""
+
+    device: str
+    publisher: str
+    seen_s: float
+    attributes: dict[str, Value]
+    content: str | None
+    beats: list[int]
+
+
+class Device(msgspec.Struct, array_like=True):
+    """What is known of a device. Apart from `values` and `beats`, the fields describe its last publication."""
+
+    name: str
+    seen_s: float = 0.0
+    publisher: str = ""
+    is_forwarded: bool = False
+    """Whether the publisher is a gateway."""
+    topic: str = ""
+    names: list[str] = []
+    payload: bytes | None = None
+    """The first KEPT_BYTES of the original payload, if the output has it."""
+    payload_bytes: int = 0
+    values: dict[str, tuple[Value, float]] = {}
+    """The last value of each attribute, and when it arrived."""
+    has_more_values: bool = False
+    beats: list[int] = []
+
+    @property
+    def last(self) -> dict[str, Value]:
+        """The attributes of the last publication."""
+        return {name: self.values[name][0] for name in self.names if name in self.values}
+
+    @property
+    def interval_s(self) -> int | None:
+        """The usual time between readings: the longest recent gap but one, which may have been an outage."""
+        gaps = sorted(later - earlier for earlier, later in pairwise(self.beats))
+        return BEAT_S * gaps[-2 if len(gaps) > 2 else -1] if gaps else None
+
+    @property
+    def due_s(self) -> float:
+        """When the device becomes silent. The map draws a hollow marker after as many intervals."""
+        return self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
+
+    def take(self, one: Sighting) -> None:
+        self.beats = sorted({*self.beats, *one.beats})[-BEATS:]
+        names = [name for name in one.attributes if name not in INTERNAL and not name.startswith(HIDDEN)]
+        for name in names:
+            if name not in self.values or self.values[name][1] <= one.seen_s:
+                value = one.attributes[name]
+                is_long = isinstance(value, str) and len(value) > NAME_CHARACTERS
+                self.values[name] = f"{value:.{NAME_CHARACTERS}}…" if is_long else value, one.seen_s
+        if len(self.values) > VALUES_MAX:
+            self.values = dict(sorted(self.values.items(), key=lambda entry: -entry[1][1])[:VALUES_MAX])
+            self.has_more_values = True
+        if one.seen_s >= self.seen_s:
+            content = take_content({CONTENT: one.content})
+            self.payload = None if content is None else content.payload[:KEPT_BYTES]
+            self.payload_bytes = 0 if content is None else len(content.payload)
+            self.seen_s, self.publisher, self.is_forwarded = one.seen_s, one.publisher, _is_forwarded(one)
+            self.topic, self.names = _topic_of(one), [name for name in names if name in self.values]
+
+
+class Search(NamedTuple):
+    """Which devices to list, and the times by which they are judged."""
+
+    since: float
+    """Earlier readings are hidden from the visitor."""
+    clock: float
+    """The time up to which the output has been read. Only a device that was due before it is silent."""
+    search: str = ""
+    """A case-folded part of the device's name, last topic or publisher."""
+    silent: bool = False
+    topic: str = ""
+    """A level of the topic tree with a slash at its end, or "" for the root."""
+
+
+_creating = threading.Lock()
+"""SQLite does not wait for its own lock while it switches a new file to write-ahead logging."""
+_encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(Device).decode
+
+
+def _topic_of(one: Sighting) -> str:
+    topic = one.attributes.get("topic")
+    return topic[:NAME_CHARACTERS] if isinstance(topic, str) else ""
+
+
+def _is_forwarded(one: Sighting) -> bool:
+    return "edge.publisher" in one.attributes and ORIGIN_CLUSTER not in one.attributes  # a link keeps the stamp
+
+
+@contextlib.contextmanager
+def transaction(path: Path, *, writes: bool = False) -> Iterator[DeviceIndex]:
+    """Open an index for one transaction, and create it if it is missing. Raises sqlite3.Error or OSError."""
+    for folder in (path.parent.parent, path.parent):
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with contextlib.closing(sqlite3.connect(path)) as database, database:
+        with _creating:
+            database.executescript(_SCHEMA)
+        database.execute("begin immediate" if writes else "begin")
+        yield DeviceIndex(database)
+
+
+class DeviceIndex:
+    """Queries and updates on an open index."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._execute, self._execute_many = database.execute, database.executemany
+
+    def positions(self) -> dict[int, OutputPosition]:
+        return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
+
+    def add(self, sightings: Iterable[Sighting], slot: int, position: OutputPosition) -> None:
+        """Add the sightings in one exit point's log up to a position."""
+        devices: dict[str, Device] = {}
+        topics, gateways = [], []
+        for one in sightings:
+            if one.device not in devices:
+                devices[one.device] = self.device(one.device) or Device(one.device)
+            devices[one.device].take(one)
+            if topic := _topic_of(one):
+                topics.append((f"{topic}/", one.device, one.seen_s))
+            if _is_forwarded(one):
+                gateways.append((one.publisher, one.seen_s))
+        self._execute_many(
+            "insert into device values (?1, ?2, ?3, ?4, ?5) on conflict do update set (seen, due, words, record) = "
+            "(?2, ?3, ?4, ?5)",
+            (
+                (name, one.seen_s, one.due_s, f"{name}\n{one.topic}\n{one.publisher}".casefold(), _encode(one))
+                for name, one in devices.items()
+            ),
+        )
+        self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", topics)
+        self.add_gateways(gateways)
+        self._execute("replace into upto values (?, ?, ?)", (slot, *position))
+
+    def add_gateways(self, seen: Iterable[tuple[str, float]]) -> None:
+        self._execute_many(f"insert into gateway values (?, ?) {_SEEN_AGAIN}", seen)
+
+    def trim(self, before_s: float) -> None:
+        """Delete what has been silent since a time, and what exceeds ROWS_MAX."""
+        for table, most in ROWS_MAX.items():
+            self._execute(f"delete from {table} where seen < ?", (before_s,))
+            if (excess := self._count(table) - most) > 0:
+                oldest = f"select rowid from {table} order by seen limit ?"
+                self._execute(f"delete from {table} where rowid in ({oldest})", (excess,))
+
+    def full_tables(self) -> list[str]:
+        return [table for table, most in ROWS_MAX.items() if self._count(table) >= most]
+
+    def device(self, name: str) -> Device | None:
+        row = self._execute("select record from device where name = ?", (name,)).fetchone()
+        return None if row is None else _decode(row[0])
+
+    def gateways(self) -> dict[str, float]:
+        return dict(self._execute("select name, seen from gateway"))
+
+    def counts(self, search: Search) -> tuple[int, int]:
+        """Return the number of devices that a search finds, and how many of them are silent."""
+        ((total, silent),) = self._found("count(*), total(due < :clock)", search)
+        return total, int(silent)
+
+    def page(self, search: Search, order: Order, number: int) -> list[Device]:
+        rest = f"order by {_ORDERS[order]} limit {PAGE_ROWS} offset {number * PAGE_ROWS}"
+        return [one for (name,) in self._found("name", search, rest) if (one := self.device(name))]
+
+    def levels(self, search: Search) -> list[tuple[str, int, int, float, int]]:
+        """Return the levels directly below a topic that have the devices found, those with silent devices first.
+
+        Each has its name, its numbers of devices and of silent ones, its last use, and the number of all levels.
+        """
+        below = _BELOW if search.topic else "topic.seen > :since"
+        statement = f"""
+            select substr(rest, 1, instr(rest, '/') - 1) as level, count(distinct device),
+                count(distinct iif(due < :clock, device, null)) as silent, max(seen), count(*) over ()
+            from (select substr(topic.name, length(:topic) + 1) as rest, device, due, topic.seen
+                from topic join device on device.name = device where {below} and {_FOUND})
+            where rest != '' group by level order by silent = 0, level limit {PAGE_ROWS}"""
+        return self._execute(statement, search._asdict()).fetchall()
+
+    def _found(self, columns: str, search: Search, rest: str = "") -> list[Any]:
+        below = f"and name in (select device from topic where {_BELOW})" if search.topic else ""
+        return self._execute(f"select {columns} from device where {_FOUND} {below} {rest}", search._asdict()).fetchall()
+
+    def _count(self, table: str) -> int:
+        return int(self._execute(f"select count(*) from {table}").fetchone()[0])

@@ -1,0 +1,117 @@
+"""Selects rows of the matched output by permission and by device. All calls block, and the module imports pyarrow.
+
+Python sees only each device's newest rows, so the cost of a step depends little on how often the devices report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from actors.web.console.devices.index import BEAT_S, BEATS, NAME_CHARACTERS, Sighting
+from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in
+from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.language.denormalise import tree_of_normal
+from cluster.language.normal import NormalForm, Value
+from cluster.language.text import tree_of_text
+from cluster.output.evaluate import true_rows
+from cluster.output.reader import Log
+from cluster.output.rows import fixed
+from cluster.wire.content import CONTENT
+from cluster.wire.reserved import RECORD_ATTRIBUTES
+from cluster.wire.results import DERIVED_ATTRIBUTE, PUBLISHER_PREFIX
+
+STEP_ROWS = 100_000
+STEP_BYTES: Final = 32 << 20
+"""The maximum rows of one step, and their approximate maximum size in memory."""
+
+_Numbers = np.ndarray[Any, Any]
+_RESULTS: Final = tree_of_text(f"exists {DERIVED_ATTRIBUTE}")
+_RECORDS: Final = tree_of_text(" or ".join(f"exists {name}" for name in sorted(RECORD_ATTRIBUTES)))
+
+
+def step_rows(output: Log, slot: int, first: int, stop: int) -> int:
+    """Return how many rows of a range to read at once."""
+    row_bytes = max((one.memory // one.rows for one in output.segments(slot, first, stop)), default=0)
+    return max(min(STEP_ROWS, STEP_BYTES // max(row_bytes, 1)), 1)
+
+
+def readings_in(
+    output: Log, slot: int, offsets: range, permitted: NormalForm, station: str, device: str | None = None
+) -> Iterator[pa.RecordBatch]:
+    """Yield the readings that match a permission, of all devices or of one, with their names in the column `device`."""
+    tree = tree_of_normal(permitted)
+    for table in output.rows(slot, offsets.start, offsets.stop, ["publisher", "time_accepted", *ATTRIBUTE_COLUMNS]):
+        for batch in filter(len, table.to_batches()):
+            rows = batch.append_column("device", _device_names(batch, station))
+            if device is not None and not len(rows := rows.filter(pc.equal(rows["device"], device))):
+                continue
+            wanted = ~(np.asarray(pc.starts_with(rows["publisher"], PUBLISHER_PREFIX)) | true_rows(_RESULTS, rows))
+            wanted &= ~(np.asarray(pc.equal(rows["publisher"], SERVER_CLIENT_ID)) & true_rows(_RECORDS, rows))
+            if tree is not None:
+                wanted &= true_rows(tree, rows)
+            if wanted.any():
+                yield rows if wanted.all() else rows.take(fixed(np.flatnonzero(wanted)))
+
+
+def timed_attributes(rows: pa.RecordBatch) -> Iterator[tuple[dict[str, Value], float]]:
+    """Yield each row's attributes, and the Unix time at which the cluster accepted it."""
+    table = pa.Table.from_batches([rows])
+    return zip(attributes_in(table), (one / 1e6 for one in microseconds_in(table, "time_accepted")), strict=True)
+
+
+def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
+    """Yield, in order, the rows that have a device's last value of an attribute, or its last use of a topic."""
+    if not batches:
+        return
+    (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
+    devices = _codes(rows["device"])
+    kept = [_last_of(devices, _codes(_texts(rows, "topic")))]
+    for kind in ATTRIBUTE_COLUMNS:
+        bounds = rows[kind].offsets.to_numpy()
+        names = (rows[kind].values if kind == "nulls" else rows[kind].keys)[bounds[0] : bounds[-1]]
+        row_of_entry = np.repeat(np.arange(len(rows)), np.diff(bounds))
+        kept.append(row_of_entry[_last_of(devices[row_of_entry], _codes(names))])
+    places = np.unique(np.concatenate(kept))
+
+    beats = rows["time_accepted"].view(pa.int64()).to_numpy() // (BEAT_S * 1_000_000)
+    owners, beats = np.divmod(np.unique(devices << 32 | beats), 1 << 32)
+    ends = np.searchsorted(owners, devices[places], "right")
+    begins = np.maximum(np.searchsorted(owners, devices[places]), ends - BEATS)
+
+    rows = rows.take(fixed(places))
+    columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), _texts(rows, CONTENT).to_pylist()
+    for (attributes, seen_s), name, publisher, content, begin, end in zip(
+        timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), strict=True
+    ):
+        yield Sighting(name, publisher, seen_s, attributes, content, beats[begin:end].tolist())
+
+
+def _device_names(rows: pa.RecordBatch, station: str) -> pa.Array:
+    """Name each row's device by the first that it has: a station, a device, a topic, or the publisher's client id."""
+    names = pa.nulls(len(rows), pa.string())
+    named = [(name, kind) for name in (station, "device") for kind in ("strings", "integers", "numbers")]
+    for name, kind in [*named, ("topic", "strings"), ("edge.publisher", "strings")]:
+        if names.null_count:
+            found = pc.map_lookup(rows[kind], name, "first").cast(pa.string())
+            names = pc.coalesce(names, pc.if_else(pc.equal(found, ""), None, found))
+    return pc.utf8_slice_codeunits(pc.coalesce(names, rows["publisher"]), 0, NAME_CHARACTERS)
+
+
+def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
+    return pc.map_lookup(rows["strings"], name, "first")
+
+
+def _codes(texts: pa.Array) -> _Numbers:
+    codes: _Numbers = texts.dictionary_encode(null_encoding="encode").indices.to_numpy().astype(np.int64)
+    return codes
+
+
+def _last_of(devices: _Numbers, codes: _Numbers) -> _Numbers:
+    """Return the index of the last occurrence of each distinct pair."""
+    places: _Numbers = len(codes) - 1 - np.unique((devices << 32 | codes)[::-1], return_index=True)[1]
+    return places

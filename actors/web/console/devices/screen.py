@@ -1,0 +1,319 @@
+"""The requests of the Devices screen. Restricted users get only what their role's `receive` and `past` allow."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta
+
+from actors.web.console.access import Caller, Forbidden
+from actors.web.console.devices.charts import DeviceChart, is_measured
+from actors.web.console.devices.directory import PATIENCE_S, Directory, folder_of, kept_since_s
+from actors.web.console.devices.gateways import Gateways
+from actors.web.console.devices.index import PAGE_ROWS, ROWS_MAX, Device, DeviceIndex, Order, Search
+from actors.web.console.requests import Body, Name, Route
+from actors.web.console.watch import ClusterWatch
+from actors.web.site import Site
+from cluster.admin import Document
+from cluster.errors import KittiwakeError, RejectedError
+from cluster.language.normal import Value
+from cluster.language.printer import literal_text, text_of
+from cluster.language.tree import all_of, comparison
+from cluster.payloads.unread import KEPT_BYTES, format_that_reads
+from cluster.reading_time import STAMPS
+from cluster.users.permission import EVERYTHING_ALLOWED
+
+KEPT_S = 0.9
+"""How long an answer is shared among the pages that ask the same."""
+IDLE_S = 60.0
+"""Interval for updating the operators' index while nobody looks, and for closing what is no longer used."""
+DIRECTORIES_MAX = 200
+CHARTS_MAX = 40
+VALUES_LISTED: Final = 4
+LINES_MAX: Final = 6
+LISTEN_S = 25.0
+LISTENERS_MAX: Final = 32
+LISTENERS_PER_USER: Final = 4
+
+
+class _List(Body):
+    search: Name = ""
+    state: Literal["", "silent"] = ""
+    topic: Annotated[str, Meta(max_length=257, pattern=r"^\Z|/\Z")] = ""
+    order: Order = "silent"
+    page: Annotated[int, Meta(ge=0, le=1 << 20)] = 0
+
+
+class _One(Body):
+    device: Name
+
+
+class _Chart(_One):
+    names: Annotated[tuple[str, ...], Meta(max_length=LINES_MAX)] = ()
+    hours: Literal[1, 24, 168, 744] = 24
+
+
+class DevicesScreen:
+    def __init__(self, site: Site, watch: ClusterWatch) -> None:
+        self.routes = {
+            "devices": Route(self._list, _List, for_all=True),
+            "device": Route(self._device, _One, for_all=True),
+            "device-chart": Route(self._chart, _Chart, for_all=True),
+            "device-message": Route(self._next_message, _One, for_all=True),
+        }
+        self._config, self._watch = site.config, watch
+        # One thread for each kind of long work, so that the console can never take more than two cores.
+        self._writer, self._scanner = ThreadPoolExecutor(1, "devices"), ThreadPoolExecutor(1, "charts")
+        self._everything = Directory(site.config, EVERYTHING_ALLOWED, self._writer)
+        self._directories = {EVERYTHING_ALLOWED.receives: self._everything}
+        self._gateways = Gateways(site.config, self._everything)
+        self._charts: dict[tuple[Directory, float, str, int], DeviceChart] = {}  # least recently used first
+        self._listeners: Counter[str] = Counter()
+
+    async def run(self) -> None:
+        """Do the screen's background work until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._gateways.run())
+                while True:
+                    await asyncio.sleep(IDLE_S)
+                    await self._tidy()
+        finally:
+            for directory in self._directories.values():
+                directory.close()
+            for executor in (self._writer, self._scanner):
+                await asyncio.to_thread(executor.shutdown, cancel_futures=True)
+
+    async def _tidy(self) -> None:
+        if self._config.output.path is not None:
+            await self._everything.refresh()
+        for receives, directory in list(self._directories.items()):
+            if time.monotonic() - directory.used_s > IDLE_S and directory is not self._everything:
+                self._directories.pop(receives).close()
+        self._charts = {key: one for key, one in self._charts.items() if key[0] in self._directories.values()}
+        with contextlib.suppress(OSError):  # the next update reports a fault of the folder
+            for path in folder_of(self._config).glob("*.sqlite"):
+                if path.stat().st_mtime < kept_since_s(self._config):
+                    path.unlink()
+
+    # What the caller may see ---------------------------------------------------------------------------------------
+
+    async def _directory(self, caller: Caller) -> Directory:
+        if not _past_s(caller):
+            raise Forbidden("this user reads no stored publications (the key 'past' of its role), so it has no devices")
+        permission = EVERYTHING_ALLOWED if caller.permission.unrestricted_receive else caller.permission
+        if permission.receives not in self._directories:
+            if len(self._directories) >= DIRECTORIES_MAX:
+                raise KittiwakeError("too many users have the list of devices open; try again in a minute")
+            self._directories[permission.receives] = Directory(self._config, permission, self._writer)
+        directory = self._directories[permission.receives]
+        await directory.refresh()
+        return directory
+
+    async def _shared(self, caller: Caller, key: object, query: Callable[[DeviceIndex, Search], Document]) -> Document:
+        """Run a query on the caller's index, and add the `note` that says in which way its answer is incomplete."""
+        directory = await self._directory(caller)
+
+        async def ask() -> Document:
+            search, note = Search(time.time() - _past_s(caller), directory.clock_s), self._note(directory, caller)
+            document, full = await directory.read(lambda index: (query(index, search), index.full_tables()))
+            for table in full:
+                if table != "gateway" or caller.is_operator:
+                    note += (
+                        f" The list is at its limit of {ROWS_MAX[table]:,} {table}s, and drops those silent longest."
+                    )
+            return document | {"note": note.strip()}
+
+        return await self._watch.answers.get((directory, _past_s(caller), caller.is_operator, key), ask, KEPT_S)
+
+    def _note(self, directory: Directory, caller: Caller) -> str:
+        if self._config.output.path is None:
+            return "Devices are listed from stored publications. Set output.path and output.all to store them."
+        if directory.failure:
+            return f"The list is not up to date: {directory.failure if caller.is_operator else 'see the log'}."
+        if directory.is_filling:
+            return "The stored publications are still being read, so the list is incomplete."
+        return "" if self._config.output.all else "Without output.all, only readings that matched a subscription count."
+
+    async def _gateway_rows(self, caller: Caller) -> list[Document]:
+        """Return the gateways, cut off ones first. Their state is None if the cluster does not answer."""
+
+        async def ask() -> list[Document]:
+            connected = await self._gateways.connected()
+            seen = dict.fromkeys(connected or (), time.time()) | await self._everything.read(DeviceIndex.gateways)
+            return [
+                {"name": name, "connected": None if connected is None else name in connected, "since_s": seen[name]}
+                for name in sorted(seen, key=lambda name: (name in (connected or ()), name))
+            ]
+
+        return await self._watch.answers.get("gateways", ask, KEPT_S) if caller.is_operator else []
+
+    # Requests ------------------------------------------------------------------------------------------------------
+
+    async def summary(self, caller: Caller) -> Document:
+        """Return what the Health screen shows of the caller's devices."""
+
+        def query(index: DeviceIndex, search: Search) -> Document:
+            return dict(zip(("total", "silent"), index.counts(search), strict=True))
+
+        return await self._shared(caller, "counts", query) | {"gateways": await self._gateway_rows(caller)}
+
+    async def _list(self, caller: Caller, asked: _List) -> Document:
+        words = asked.search.strip().casefold()
+
+        def query(index: DeviceIndex, everything: Search) -> Document:
+            search = everything._replace(search=words, silent=bool(asked.state), topic=asked.topic)
+            found, levels = index.counts(search)[0], index.levels(search)
+            pages = -(-found // PAGE_ROWS)
+            page = max(min(asked.page, pages - 1), 0)
+            return {
+                "found": found,
+                "page": page,
+                "pages": pages,
+                "devices": [self._row(one, search, VALUES_LISTED) for one in index.page(search, asked.order, page)],
+                "levels": [dict(zip(("name", "total", "silent", "seen_s"), one, strict=False)) for one in levels],
+                "more_levels": levels[0][-1] - len(levels) if levels else 0,
+            }
+
+        summary, listed = await asyncio.gather(self.summary(caller), self._shared(caller, repr(asked), query))
+        gateways = summary["gateways"]
+        found = [one for one in gateways if words in one["name"].casefold()]
+        used = {one["gateway"] for one in listed["devices"]}
+        return (summary | listed) | {
+            "gateways": found[:PAGE_ROWS],
+            "more_gateways": len(found[PAGE_ROWS:]),
+            "cut_off": [one["name"] for one in gateways if one["connected"] is False and one["name"] in used],
+            "station": self._config.web.readings.station,
+        }
+
+    def _row(self, device: Device, search: Search, most: int | None = None) -> Document:
+        """Describe a device with its last values, numbers first. `most` also leaves out those that only identify it."""
+        names = self._config.web.readings
+        hidden = (names.station, names.time, "device", "topic", "edge.publisher", *STAMPS) if most else ()
+        values = [
+            {"name": name, "text": _text(value), "seen_s": seen_s, "charted": is_measured(name, value, self._config)}
+            for name, (value, seen_s) in device.values.items()
+            if seen_s > search.since and name not in hidden
+        ]
+        place = names.latitude, names.longitude
+        values.sort(key=lambda one: (not one["charted"], one["name"] in place, one["name"]))
+        return {
+            "name": device.name,
+            "seen_s": device.seen_s,
+            "silent": device.due_s < search.clock,
+            "gateway": device.publisher if device.is_forwarded else None,
+            "values": values[:most],
+        }
+
+    async def _device(self, caller: Caller, asked: _One) -> Document:
+        def query(index: DeviceIndex, search: Search) -> Document:
+            device = _visible(index, asked.device, search.since)
+            return self._row(device, search) | {
+                "interval_s": device.interval_s,
+                "has_more_values": device.has_more_values,
+                "message": _message(device.publisher, device.seen_s, device.last, device.payload, device.payload_bytes),
+            }
+
+        document = await self._shared(caller, repr(asked), query)
+        cut = [one["name"] for one in await self._gateway_rows(caller) if one["connected"] is False]
+        problems = []
+        if caller.is_operator and (topic := document["message"]["topic"]):
+            with contextlib.suppress(KittiwakeError, TimeoutError):  # the page's header shows that failure
+                async with asyncio.timeout(PATIENCE_S):
+                    report = await self._watch.payloads()
+                problems = [one for one in (*report["samples"], *report["incomplete"]) if one["topic"] == topic]
+        return document | {"cut_off": [name for name in cut if name == document["gateway"]], "problems": problems}
+
+    async def _chart(self, caller: Caller, asked: _Chart) -> Document:
+        """Return the period that ends when the device was last seen, so that a silent device has a chart too."""
+        directory, past_s = await self._directory(caller), _past_s(caller)
+        key = directory, past_s, asked.device, asked.hours
+
+        async def ask() -> Document:
+            since_s = time.time() - past_s
+            device, ends = await directory.read(lambda one: (_visible(one, asked.device, since_s), one.positions()))
+            since_s = max(since_s, device.seen_s - asked.hours * 3600)
+            chart = self._charts.pop(key, None) or DeviceChart(self._config, directory.permitted, asked.device)
+            self._charts[key] = chart
+            if len(self._charts) > CHARTS_MAX:  # the permission with the most charts has to read one again
+                ((most, _),) = Counter(one[0] for one in self._charts).most_common(1)
+                del self._charts[next(one for one in self._charts if one[0] is most)]
+
+            def scan() -> Document:
+                is_complete = chart.advance(since_s, device.seen_s, ends)
+                return chart.document(asked.names, since_s) | {"complete": is_complete}
+
+            async with directory.scanning:
+                return await asyncio.get_running_loop().run_in_executor(self._scanner, scan)
+
+        return await self._watch.answers.get((key, *asked.names), ask, KEPT_S)
+
+    async def _next_message(self, caller: Caller, asked: _One) -> Document:
+        """Return the retained or next message on the device's topic, for clusters that store no payloads."""
+        directory, since_s = await self._directory(caller), time.time() - _past_s(caller)
+        device = await directory.read(lambda index: _visible(index, asked.device, since_s))
+        # Several devices may share a topic.
+        identity = {name: device.last.get(name) for name in ("topic", self._config.web.readings.station, "device")}
+        if not device.topic:
+            raise RejectedError("this device publishes attributes without a topic, and has no payload")
+        if self._listeners[caller.name] >= LISTENERS_PER_USER or self._listeners.total() >= LISTENERS_MAX:
+            raise KittiwakeError("too many pages wait for a message; try again in half a minute")
+        wanted = all_of([comparison(name, "==", value) for name, value in identity.items() if value is not None])
+        self._listeners[caller.name] += 1
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LISTEN_S), caller.connect() as client:
+                    stream = await client.subscribe(text_of(wanted), policy="drop_oldest", initial="valid", wakes=False)
+                    async for one in stream:
+                        size = len(one.content or b"")
+                        return {"message": _message(one.publisher, one.time, one.attributes, one.content, size)}
+        finally:
+            self._listeners -= Counter([caller.name])
+        return {"message": None}
+
+
+def _past_s(caller: Caller) -> float:
+    """Return the maximum age of the readings that the caller may see. Operators see all, as on the other screens."""
+    return float("inf") if caller.is_operator else caller.permission.past_us / 1e6
+
+
+def _visible(index: DeviceIndex, name: str, since_s: float) -> Device:
+    device = index.device(name)
+    if device is None or device.seen_s <= since_s:
+        raise RejectedError(f"no device named {name!r} is listed")
+    return device
+
+
+def _text(value: Value) -> str:
+    return "null" if value is None else literal_text(value)
+
+
+def _message(
+    publisher: str, at_s: float, attributes: Mapping[str, Value], payload: bytes | None, size: int
+) -> Document:
+    """Describe a message: its payload as text or in hexadecimal, the format that it is in, and its attributes."""
+    topic, text, name = attributes.get("topic"), None, None
+    topic = topic if isinstance(topic, str) else ""
+    if payload is not None:
+        payload = payload[:KEPT_BYTES]
+        text = payload.decode(errors="replace")
+        if "\ufffd" in text[: KEPT_BYTES // 4 - 1] or not "".join(text.split()).isprintable():
+            text = payload.hex(" ")
+        if 0 < size == len(payload):
+            name = format_that_reads(payload)
+    return {
+        "publisher": publisher,
+        "at_s": at_s,
+        "topic": topic,
+        "payload": text,
+        "bytes": size,
+        "is_cut": size > KEPT_BYTES,
+        "format": name,
+        "attributes": sorted((name, _text(value)) for name, value in attributes.items()),
+    }

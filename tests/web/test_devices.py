@@ -1,0 +1,208 @@
+"""The console's devices: the list, the topic tree, charts and gateways, for operators and for customers."""
+
+import contextlib
+import time
+
+import aiohttp
+import pytest
+
+from actors.web.console.devices import charts, directory, gateways, index, scanning, screen
+from actors.web.console.key import new_key
+from actors.web.site import Site
+from cluster.client import connect
+from cluster.config import config_from
+from cluster.mqtt.packets import PubackPacket, PublishPacket
+from cluster.output.disk import LocalDisk
+from cluster.output.rows import Row
+from cluster.testing import LocalCluster
+from cluster.wire.content import payload_attributes
+from tests.edge_broker import edge_broker
+from tests.unit.actors.uplink.test_gateway import gateway
+from tests.unit.mqtt.device import Device
+from tests.web.browser import served
+from tests.web.console_site import ServedConsole, console_of
+from tests.web.fleet_site import set_users
+from tests.written_rows import write_rows
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    for module, name, value in ((screen, "KEPT_S", 0), (directory, "FRESH_S", 0), (gateways, "POLL_S", 0.02)):
+        monkeypatch.setattr(module, name, value)
+    monkeypatch.setattr(directory, "PATIENCE_S", 60)  # each request waits for its update
+
+
+def store(folder, readings, publisher="bridge", slot=0):
+    """Write (age in seconds, attributes) pairs to the output, oldest first."""
+    now_us = time.time_ns() // 1000
+    timed = sorted(((now_us - round(age_s * 1e6), one) for age_s, one in readings), key=lambda pair: pair[0])
+    rows = [Row(0, 1, publisher, 1, n, None, at_us, at_us, one, [], []) for n, (at_us, one) in enumerate(timed)]
+    write_rows(LocalDisk(folder / "output"), slot, rows)
+
+
+def message(topic, payload, **attributes):
+    return {**payload_attributes(payload, 1, False, 1 << 20), "topic": topic, **attributes}
+
+
+def names(answer):
+    return [one["name"] for one in answer["devices"]]
+
+
+def values(device):
+    return {one["name"]: one["text"] for one in device["values"]}
+
+
+async def chart_of(console, device, *names, **body):
+    answer = await console.ask_until("device-chart", lambda one: one["complete"], device=device, names=names, **body)
+    return {line["name"]: line for line in answer["lines"]} | {"step_s": answer["step_s"]}
+
+
+async def test_devices_are_named_searched_and_judged_by_their_own_interval(tmp_path, monkeypatch):
+    monkeypatch.setattr(scanning, "STEP_ROWS", 7)
+
+    def every(step_s, until_s, **attributes):
+        return [(until_s + n * step_s, {"temp": n, **attributes}) for n in range(5)]
+
+    store(tmp_path, every(60, 600, station="Stopped", topic="a/x/1") + every(3600, 600, station=28, topic="a/x/2"))
+    bursts = [(age_s + n, {"device": "bursts", "topic": "a0"}) for age_s in (900, 4500, 8100) for n in range(30)]
+    store(tmp_path, [*bursts, (9000, {"topic": "a/y"}), (30, {"n": 1}), (40 * 86_400, {"station": "gone"})], slot=1)
+    store(tmp_path, [(30, {"station": 28.0, "hum": 40.5, "topic": "b"})], slot=1)
+    store(tmp_path, [(5, {"station": "result", "condition": "warm"})], "condition/warm")
+    async with console_of(tmp_path) as console:
+        listed = await console.ask("devices")
+        assert (listed["total"], listed["silent"], listed["note"]) == (5, 2, "")
+        assert names(listed) == ["a/y", "Stopped", "28", "bridge", "bursts"]
+        assert values(listed["devices"][2]) == {"hum": "40.5", "temp": "0"}
+        assert [(one["name"], one["total"], one["silent"]) for one in listed["levels"]] == [
+            *(("a", 3, 2), ("a0", 1, 0), ("b", 1, 0))
+        ]
+        below = await console.ask("devices", topic="a/x/", order="name")
+        assert (names(below), [one["name"] for one in below["levels"]]) == (["28", "Stopped"], ["1", "2"])
+        assert names(await console.ask("devices", topic="a/", state="silent", search=" sTOP")) == ["Stopped"]
+        assert names(await console.ask("devices", search="%")) == []
+        await console.ask("devices", 400, topic="a")
+        await console.ask("device", 400, device="gone")
+
+    # The list outlives the process and the output's rows.
+    (tmp_path / "output").rename(tmp_path / "expired")
+    async with console_of(tmp_path) as console:
+        assert names(await console.ask("devices")) == names(listed)
+        (tmp_path / "expired").rename(tmp_path / "output")
+        (path,) = directory.folder_of(console.config).glob("*.sqlite")
+        path.write_bytes(b"damaged" * 1000)
+        assert "not up to date" in (await console.ask("devices"))["note"]
+        assert names(await console.ask("devices")) == names(listed)
+
+
+async def test_a_chart_has_any_number_in_reading_time_and_keeps_the_peaks(tmp_path, monkeypatch):
+    for module, name, value in ((scanning, "STEP_ROWS", 40), (charts, "SCAN_S", 0), (charts, "POINTS_MAX", 20)):
+        monkeypatch.setattr(module, name, value)
+    store(tmp_path, [(90_000 + 600 * n, {"station": "a", "t": 99 if n == 50 else 1.0, "on": True}) for n in range(99)])
+    store(tmp_path, [(60, {"station": "b", "t": 7, "rssi": -80, "time": 1_500_000_000})])
+    async with console_of(tmp_path) as console:
+        assert not (await console.ask("device-chart", device="a", names=["t"]))["complete"]
+        day = await chart_of(console, "a", "t", "on")
+        assert (max(day["t"]["highs"]), day["on"]["times"]) == (99, [])
+        assert 10 <= len(day["t"]["times"]) <= 20
+        assert day["step_s"] > 600
+        assert (await chart_of(console, "a", "t", hours=1))["t"]["values"] == [1] * 7
+        assert (await chart_of(console, "b", "t"))["t"]["values"] == [7]
+        store(tmp_path, [(1, {"station": "b", "t": 8, "time": 1_400_000_000})])
+        both = await chart_of(console, "b", "t", "rssi")
+        assert (both["t"]["times"], both["t"]["values"], both["rssi"]["values"]) == ([1.4e9, 1.5e9], [8, 7], [-80])
+
+
+async def test_bounds_are_kept_and_shown(tmp_path, monkeypatch):
+    monkeypatch.setitem(index.ROWS_MAX, "device", 60)
+    monkeypatch.setattr(index, "VALUES_MAX", 3)
+    store(tmp_path, [(100 - n, {"station": f"{n:02}"}) for n in range(70)])
+    store(
+        tmp_path, [(2, {"station": "69", "old": 1, "older": 2}), (1, message("t" * 999, b"\xff" * 9000, station="69"))]
+    )
+    async with console_of(tmp_path) as console:
+        listed = await console.ask("devices", order="name", page=7)
+        assert (listed["total"], listed["page"], names(listed)[0]) == (60, 1, "60")
+        assert "limit of 60 devices" in listed["note"]
+        device = await console.ask("device", device="69")
+        assert (len(device["values"]), device["has_more_values"], len(values(device)["topic"])) == (3, True, 259)
+        assert (device["message"]["payload"][:5], device["message"]["is_cut"]) == ("ff ff", True)
+
+
+async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):
+    own = {"receive": 'customer == "{user}"'}
+    set_users(tmp_path, {"recent": own | {"past": "1h"}, "live": own}, bolt={"role": "recent"}, portal={"role": "live"})
+    store(
+        tmp_path,
+        [
+            (7200, {"station": "truck", "customer": "bolt", "temp": 1, "earlier": 1, "topic": "earlier/1"}),
+            (7200, {"station": "earlier", "customer": "bolt"}),
+            (60, message("bolt/1", b'{"temp": 2}', station="truck", customer="bolt", temp=2)),
+            (30, message("acme/1", b"secret", station="truck", customer="acme", temp=3, secret=1)),
+            (30, {"station": "secret", "customer": "acme", "edge.publisher": "sensor"}),
+        ],
+    )
+    async with console_of(tmp_path) as console:
+        acme, bolt = await console.log_in("acme"), await console.log_in("bolt")
+        everything = await console.ask("devices")
+        assert (everything["total"], [one["name"] for one in everything["gateways"]]) == (3, ["bridge"])
+        assert names(await console.ask("devices", token=acme)) == ["secret", "truck"]
+        listed, truck = (
+            await console.ask("devices", token=bolt),
+            await console.ask("device", token=bolt, device="truck"),
+        )
+        assert (listed["total"], names(listed), listed["gateways"]) == (1, ["truck"], [])
+        assert (truck["message"]["payload"], truck["message"]["format"]) == ('{"temp": 2}', "json")
+        assert not [word for word in ("secret", "acme", "earlier") if word in str([listed, truck])]
+        for user, expected in ((None, [1, 2, 3]), (acme, [3]), (bolt, [2])):
+            assert (await chart_of(console, "truck", "temp", token=user))["temp"]["values"] == expected
+        for name in ("device", "device-chart", "device-message"):
+            for hidden in ("secret", "earlier"):
+                assert "is listed" in (await console.ask(name, 400, token=bolt, device=hidden))["error"]
+        assert "'past'" in (await console.ask("devices", 403, token=await console.log_in("portal")))["error"]
+
+        set_users(tmp_path, {"customer": {"receive": "temp == 1", "past": "all"}})
+        assert (await chart_of(console, "truck", "temp", token=acme))["temp"]["values"] == [1]
+
+
+async def test_without_an_output_the_list_names_the_setting(tmp_path):
+    config = config_from({"data_directory": str(tmp_path)})
+    async with (
+        LocalCluster(config=config) as cluster,
+        served(Site(config, cluster.connect, admin=cluster.admin)) as url,
+        aiohttp.ClientSession(url) as http,
+    ):
+        listed = await ServedConsole(cluster, config, url, new_key(config), http).ask("devices")
+    assert (listed["total"], "output.path" in listed["note"]) == (0, True)
+
+
+@contextlib.asynccontextmanager
+async def console_for(broker):
+    site = Site(broker.config, lambda **options: connect(broker.url, **options), admin=broker.admin)
+    async with served(site) as url, aiohttp.ClientSession(url) as http:
+        yield ServedConsole(broker, broker.config, url, new_key(broker.config), http)
+
+
+@pytest.mark.slow
+async def test_a_gateway_that_is_cut_off_stays_listed_and_a_payload_is_shown_without_being_stored(tmp_path):
+    def states(answer):
+        return [(one["name"], one["connected"]) for one in answer["gateways"]]
+
+    output = {"path": "output", "all": True, "segment_age_s": 0.05}
+    async with edge_broker(tmp_path / "home") as home, edge_broker(tmp_path / "city", output=output) as city:
+        async with console_for(city) as console:
+            async with gateway(tmp_path, home, city.url, outbox={"send": "all"}) as running:
+                await running.up.subscribed()
+                await console.ask_until("devices", lambda one: states(one) == [("house-7", True)])
+                sensor = await Device().connect(home.mqtt_port)
+                sensor.send(PublishPacket(topic="hall", payload=b"t|20.5", qos=1, packet_id=1, retain=True))
+                await sensor.get(PubackPacket)
+                await Device.close_all()
+                listed = await console.ask_until("devices", lambda one: one["total"])
+                assert (names(listed), listed["devices"][0]["gateway"]) == (["house-7/hall"], "house-7")
+            await console.ask_until("devices", lambda one: states(one) == [("house-7", False)])
+        async with console_for(city) as console:
+            await console.ask_until("devices", lambda one: one["cut_off"] == ["house-7"])
+            assert (await console.ask("device", device="house-7/hall"))["message"]["payload"] is None
+            shown = (await console.ask("device-message", device="house-7/hall"))["message"]
+            assert (shown["payload"], shown["format"]) == ("t|20.5", "ultralight")
+            assert ["t", "20.5"] in shown["attributes"]
