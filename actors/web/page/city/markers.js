@@ -50,6 +50,8 @@ export class Markers {
     const map = this.#map;
     const [view, zoom] = [map.getBounds().pad(0.1), map.getZoom()];
     const em = parseFloat(getComputedStyle(map.getContainer()).fontSize) || 15;
+    const longest = Math.max(0, ...stations.map(({ mark }) => (typeof mark?.state === "string" ? mark.state.length : 0)));
+    const width = Math.max(2.45, 0.6 * Math.min(longest, TEXT_MAX)) * em;
     /** @param {Station} station */
     const isNear = ({ place }) => stations.length <= SPREAD_MAX || view.contains(place);
     /** @param {Station} station */
@@ -58,7 +60,7 @@ export class Markers {
     /** @param {Group[]} groups */
     const spreadOut = (groups) => {
       const front = groups.map(({ centre }) => centre).filter((one) => layerOf(one) < 2).sort((a, b) => (a.name < b.name ? -1 : 1));
-      const { shifts, legible } = spread(front.map(({ place }) => map.project(place)), 2.45 * em);
+      const { shifts, legible } = spread(front.map(({ place }) => map.project(place)), width);
       const hasSpace = !named || shifts.filter(({ x, y }) => x || y).length <= TOUCHING_MAX;
       return { shifts: new Map(front.map((station, index) => [station, shifts[index]])), legible: legible && hasSpace };
     };
@@ -67,8 +69,7 @@ export class Markers {
     let layout = groups.length <= SPREAD_MAX && zoom !== this.#crowdedZoom ? spreadOut(groups) : null;
     this.#crowdedZoom = layout?.legible ? NaN : zoom;
     if (!layout?.legible) {
-      const longest = Math.min(TEXT_MAX, Math.max(0, ...groups.map(({ centre }) => `${centre.mark?.state ?? ""}`.length)));
-      const radius = Math.max(4.2, 0.6 * longest + 2) * em;
+      const radius = width + 1.75 * em; // with space for the count and a name
       const clustered = this.#clusters()?.clustered;
       const all = clustered && layers.flatMap((layer) => clustered(layer, radius, zoom));
       groups = all?.filter(({ centre }) => isNear(centre)) ?? groups.slice(0, SPREAD_MAX);
