@@ -167,9 +167,17 @@ class Lines:
 
 def _quoting_hint(text: bytes, mark: yaml.Mark | None) -> str:
     """Suggest quotes if the value in the faulty line begins with, or contains, a sign that has a meaning in YAML."""
-    line = "".join([] if mark is None else decoded_yaml(text).split("\n")[mark.line : mark.line + 1])
-    found = re.fullmatch(r"[\s-]*([\w.-]+): +([*&!%@`]\S*.*|\{[^:]*\}.+|\w.*: .*)", line.rstrip())
-    return "" if found is None else f"; if the value is text, quote it: {found[1]}: '...'"
+    if mark is None:
+        return ""
+    # The parser stops at or just after the sign, so the value is the one that ends there. This also finds it within
+    # `{...}`. The start of a long line is left out, because the search takes quadratic time.
+    line = "".join(decoded_yaml(text).split("\n")[mark.line : mark.line + 1])
+    before = line[max(0, mark.column - 500) : mark.column + 1].rstrip()
+    closed = r"""(?:\{[^{}:]*\}|\[[^][]*\]|"[^"]*"|'[^']*') *[^ ,]"""
+    found = re.search(rf"([\w.-]+): +(?:[*&!%@`>|][^,]*,?|{closed}|\w[^,{{}}]*:)$", before)
+    if found := found or re.fullmatch(r"[\s-]*([\w.-]+): +\w.*:", before):
+        return f"; if the value is text, quote it: {found[1]}: '...'"
+    return "; if the value is text, quote it: '...'" if re.search(r"[-[,] *[*&!%@`].?$", before) else ""
 
 
 def decoded_yaml(text: bytes) -> str:

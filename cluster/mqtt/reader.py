@@ -215,7 +215,7 @@ class PacketReader:
         if data[0] == _TLS_HANDSHAKE:
             raise protocol_error("the client uses TLS, and this port does not")
         if data[0] != _CONNECT:
-            raise protocol_error("the first packet is no CONNECT")  # [3.1.0-1]
+            raise protocol_error("the first packet is no CONNECT: wrong port? This one is for MQTT")  # [3.1.0-1]
         begin, stop = self._body(data, 0, self.connect_bytes)
         if stop == 0:
             return 0

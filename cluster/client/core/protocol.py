@@ -296,7 +296,9 @@ class ClientProtocol:
                     break
         except CodecError as error:
             self.state = "ended"
-            if greeting:
+            if greeting and data.startswith(b"HTTP/"):
+                reason = "wrong port: the peer speaks HTTP; the SDK connects to client_port, by default 7400"
+            elif greeting:
                 reason = f"the peer is not a connection point of version {VERSION}: {error}"
             else:
                 reason = f"the broker sent data that is not valid: {error}"

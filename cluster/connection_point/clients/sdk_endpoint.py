@@ -24,6 +24,7 @@ TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
 They are compared with the low 16 bits of what would be the frame size.
 """
 MQTT_CONNECT = re.compile(rb"\x10.{1,4}\x00(\x04MQTT|\x06MQIsdp)", re.DOTALL)
+HTTP_REQUEST = re.compile(rb"(GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) ")
 PING = encode_frame(Ping())
 PONG_BYTES = 16
 """The size of the longest msgpack encoding of a Pong frame."""
@@ -59,6 +60,8 @@ class SdkEndpoint(SocketEndpoint):
                 reason = UNLISTED
             elif connection.session is None and MQTT_CONNECT.match(data):
                 reason = "wrong port: the client speaks MQTT, and this port is for the SDK; see the setting mqtt.port"
+            elif connection.session is None and HTTP_REQUEST.match(data):
+                reason = "wrong port: the client speaks HTTP, and this port is for the SDK; see web.port and mqtt.port"
             self._connections.refuse(connection, Bye("too_large", reason))
             return
         if not reader.pending:

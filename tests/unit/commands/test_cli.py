@@ -71,6 +71,7 @@ def test_importing_it_imports_no_part_of_the_broker() -> None:
     [
         (["up"], "ray"),
         (["up"], "numpy"),
+        (["up", "--config", str(Path(__file__).parents[3] / "configs" / "local.yaml")], "yaml"),
         (["demo", "--limit", "1"], "ray"),
         (["demo", "--limit", "1"], "numpy"),
         (["output", "ls"], "pyarrow"),

@@ -109,6 +109,24 @@ async def test_both_sides_name_a_wrong_port(tmp_path, caplog):
         with pytest.raises(KittiwakeError, match="wrong port"):
             async with connect(f"kittiwake://{broker.mqtt_addresses[0]}", connect_timeout_s=0.3):
                 pass
+        await until(lambda: "wrong port? This one is for MQTT" in caplog.text)
+        _, writer = await asyncio.open_connection("127.0.0.1", int(broker.url.rpartition(":")[2]))
+        with contextlib.closing(writer):
+            writer.write(b"GET / HTTP/1.1\r\n\r\n")
+            await until(lambda: "wrong port: the client speaks HTTP" in caplog.text)
+
+
+@conversation
+async def test_the_sdk_recognises_a_web_server():
+    async def refuse(reader, writer):
+        with contextlib.closing(writer):
+            await reader.read(4096)
+            writer.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
+
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
+        with pytest.raises(KittiwakeError, match="wrong port: the peer speaks HTTP"):
+            async with connect(f"kittiwake://127.0.0.1:{server.sockets[0].getsockname()[1]}"):
+                pass
 
 
 @pytest.mark.parametrize(
@@ -119,6 +137,15 @@ async def test_both_sides_name_a_wrong_port(tmp_path, caplog):
         ("sinks:\n  a:\n    webhook:\n      text: hot: {key}\n", "quote it: text: '...'"),
         ("sinks:\n  a:\n    webhook:\n      text: {key}\n", "put text that begins with { in quotes"),
         ("sinks:\n  a: {filter: sensors/#, webhook: {url: 'http://x'}}", 'write: topic matches "sensors/#"'),
+        ("sinks:\n  a: {filter: *, webhook: {url: x}}", "quote it: filter: '...'"),
+        ("sinks:\n  a:\n    webhook: {url: x, text: {key} is hot}", "quote it: text: '...'"),
+        ("sinks:\n  a:\n    webhook: {url: x, text: hot: {key}}", "quote it: text: '...'"),
+        ("sinks:\n  a:\n    webhook:\n      text: [alarm] {key}", "quote it: text: '...'"),
+        ("sinks:\n  a:\n    webhook:\n      text: {key}: {temp}", "quote it: text: '...'"),
+        ("sinks:\n  a:\n    webhook:\n      text: hot {key}, now: {temp}", "quote it: text: '...'"),
+        ('sinks:\n  a:\n    filter: "a" == b', "quote it: filter: '...'"),
+        ("down: [*]", "quote it: '...'"),
+        ("down:\n  - *\n", "quote it: '...'"),
         ("mqtt: {host: 0.0.0.0}", "no such key (there is one in mqtt.listeners)"),
     ],
 )
@@ -126,6 +153,12 @@ def test_a_mistake_in_a_file_gets_advice(tmp_path, text, advice):
     done = checked(tmp_path, text)
     assert done.exit_code == 1
     assert advice in done.stderr
+
+
+@pytest.mark.parametrize("text", ["web:\n  port: 1\n host: a", "web: {port: 1", "name: a\n  web: b"])
+def test_quotes_are_not_advised_for_other_mistakes(tmp_path, text):
+    error = checked(tmp_path, text).stderr
+    assert ("not YAML" in error, "quote it" in error) == (True, False)
 
 
 def test_the_interest_line_is_short():
