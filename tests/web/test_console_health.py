@@ -166,6 +166,8 @@ async def test_an_operator_repairs_a_sink_and_the_next_user_of_the_tab_sees_none
             await broker.admin._report_pipeline(msgspec.to_builtins(report))
             for text in ("No.", "Link to depot cut for 3 min", "Table readings 30 s behind", "Sink chat lost data"):
                 await expect(main).to_contain_text(text)
+            await expect(main).to_contain_text("responded with status 400")
+            await expect(page.locator(".answer li")).to_have_count(2)
             await expect(page.get_by_role("banner")).to_contain_text("unhealthy")
             await check_screen(page)
 

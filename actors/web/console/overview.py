@@ -150,9 +150,13 @@ def _by_reason(losses: Counter[tuple[str, int, int]]) -> Counter[str]:
 def _verdict_findings(status: Document) -> Iterator[Document]:
     """Yield the faults of the verdict, and then a warning for each failing sink that it still excuses."""
     faults, sinks = faults_in(status), status.get("sinks", {})
-    is_explained = any(one.kind == "sink" and one.cause == "lost" for one in faults)
+    letters = sum(one.get("counters", {}).get("dead_letters", 0) for one in status["members"])
+    are_of_sinks = letters <= sum(row.get("dead_letters", 0) for row in sinks.values())
+    has_sink_loss = any(one.kind == "sink" and one.cause == "lost" for one in faults)
     for fault in faults:
-        if fault.kind == "sink" or (fault.name == "dead_letters" and is_explained):  # the screen replaces the commands
+        if (fault.kind, fault.name) == ("broker", "dead_letters") and are_of_sinks and has_sink_loss:
+            continue  # the sinks' own faults report the same letters
+        if fault.kind == "sink":  # the Sinks screen replaces the commands of the advice
             yield {"level": "bad", "text": _sentence(fault.text), "see": "sinks"}
         else:
             see = {"see": "alarms"} if fault.kind == "condition" else {}
@@ -201,7 +205,9 @@ def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator
     elif behind := clients["behind"]:
         yield {"level": "warn", "text": f"Notifications queue up for {plural(behind, 'client')}.", "see": "clients"}
     for name, count in losses.items():
-        see = {"see": "clients?order=dropped"} if name.startswith(("dropped", "dead")) else {}
+        if name == "dead_letters":
+            continue  # the verdict reports them, until they have been resent
+        see = {"see": "clients?order=dropped"} if name.startswith("dropped") else {}
         yield {"level": "warn", "text": f"{LOSSES[name]}: {count:,} in the last minute.", **see}
 
 

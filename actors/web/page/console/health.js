@@ -4,7 +4,7 @@ import { html, nothing } from "../vendor/lit-html.js";
 import { link } from "./address.js";
 import { ago, capital, commandView, count, failureView, period, plural } from "./parts.js";
 import { Query, session } from "./session.js";
-import { stateView } from "./sinks.js";
+import { isFailing, stateView } from "./sinks.js";
 
 const ROWS_SHOWN = 5;
 /** @type {Record<string, string>} */
@@ -98,7 +98,7 @@ function alarmsView({ active, unacknowledged, newest = [], note: remark }) {
 /** @param {any[]} sinks */
 function sinksView(sinks) {
   const rows = sinks.map((sink) => {
-    const fine = ["running", "disabled"].includes(sink.state);
+    const fine = !isFailing(sink);
     const detail = [sink.queued && `${count(sink.queued)} queued.`, !fine && sink.error && capital(sink.error)];
     return { name: sink.name, state: stateView(sink), detail: detail.filter(Boolean).join(" "), fine };
   });

@@ -25,12 +25,19 @@ export function view() {
     ${commandView("In a terminal", "sink list")}`;
 }
 
-/** @param {{state: string}} sink */
-export const stateView = ({ state }) => html`<span class="badge ${LEVELS[state] ?? "bad"}">${state}</span>`;
+/** Return whether a sink is failing. One whose destination refuses every notification keeps running. @param {any} sink */
+export const isFailing = ({ state, last_failure, last_success }) =>
+  state === "running" ? last_failure > (last_success ?? 0) : !["starting", "disabled"].includes(state);
+
+/** @param {any} sink */
+export function stateView(sink) {
+  const [level, text] = sink.state === "running" && isFailing(sink) ? ["warn", "last attempt failed"] : [LEVELS[sink.state], sink.state];
+  return html`<span class="badge ${level ?? "bad"}">${text}</span>`;
+}
 
 /** @param {any} sink @param {number} place */
 function sinkView(sink, place) {
-  const { name, kind, filter, state, queued, lag_s, delivered, dropped, gaps, unsent, letters, error, last_failure } = sink;
+  const { name, kind, filter, queued, lag_s, delivered, dropped, gaps, unsent, letters, error, last_failure } = sink;
   const numbers = {
     Queued: count(queued),
     "Oldest waits": lag_s >= 1 ? period(lag_s) : "–",
@@ -46,13 +53,13 @@ function sinkView(sink, place) {
         ${kind ? html`<p class="muted">${capital(kind)}, for <code>${filter}</code></p>` : nothing}
       </div>
       ${session.about.may_operate
-        ? html`<p>${buttonView(name, "sink-test", "Send a test")} ${unsent ? buttonView(name, "sink-resend", `Resend ${plural(unsent, "dead letter")}`) : nothing}</p>`
+        ? html`<p class="controls">${buttonView(name, "sink-test", "Send a test")} ${unsent ? buttonView(name, "sink-resend", `Resend ${plural(unsent, "dead letter")}`) : nothing}</p>`
         : nothing}
     </div>
     <div role="status" class="outcome">${outcomeView(changes.get(name))}</div>
     <dl class="numbers">${Object.entries(numbers).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl>
     ${error
-      ? html`<p class=${state === "running" ? "muted" : "failure"}><b>Last error${last_failure ? `, ${ago(last_failure)}` : ""}:</b> ${error}</p>`
+      ? html`<p class=${isFailing(sink) ? "failure" : "muted"}><b>Last error${last_failure ? `, ${ago(last_failure)}` : ""}:</b> ${error}</p>`
       : nothing}
     ${unsent
       ? html`<details>
