@@ -78,15 +78,15 @@ function rowsView(rows, none) {
 function devicesView({ total, silent, note: remark }, rate) {
   const state = silent
     ? html`<a class="warn" href=${link("devices", { state: "silent" })}>${count(silent)} silent</a>`
-    : total ? "None is silent." : "No device has reported yet.";
+    : total ? "None is silent." : remark ? "" : "No device has reported yet.";
   return html`${figure(total, state)} ${note(rate == null ? "" : `${plural(Math.round(rate), "publication")} per second.`)} ${note(remark)}`;
 }
 
 /** @param {{active: number, unacknowledged: number, newest: any[], note?: string}} alarms */
-function alarmsView({ active, unacknowledged, newest = [], note: remark }) {
+function alarmsView({ active, unacknowledged, newest, note: remark }) {
   const state = unacknowledged
     ? html`<span class="bad">${count(unacknowledged)} not acknowledged</span>`
-    : active ? "All are acknowledged." : "No alarm is active.";
+    : active ? "All are acknowledged." : remark ? "" : "No alarm is active.";
   const rows = newest.map(({ condition, key, since_s, acknowledged }) => ({
     name: key ? `${condition}: ${key}` : condition,
     state: acknowledged ? badge("", "acknowledged") : badge("bad", `for ${period(Date.now() / 1000 - since_s)}`),
@@ -105,13 +105,13 @@ function sinksView(sinks) {
   return rowsView(rows, "No sink is configured.");
 }
 
-/** @param {{name: string, connected: boolean, since_s: number | null}[]} gateways */
-function gatewaysView(gateways = []) {
+/** @param {{name: string, connected: boolean | null, since_s: number | null}[]} gateways */
+function gatewaysView(gateways) {
   const rows = gateways.map(({ name, connected, since_s }) => ({
     name: html`<a href=${link("devices", { search: name })}>${name}</a>`,
-    state: connected ? badge("good", "connected") : badge("bad", "cut off"),
+    state: connected ? badge("good", "connected") : connected === null ? badge("", "unknown") : badge("bad", "cut off"),
     detail: connected || !since_s ? "" : `Last seen ${ago(since_s)}.`,
-    fine: connected,
+    fine: connected !== false,
   }));
   return rowsView(rows, "No gateway has reported.");
 }

@@ -1,0 +1,184 @@
+"""An operator and a restricted customer each run a fleet of 10,000 trucks in Chromium, without a terminal."""
+
+import contextlib
+import time
+
+import pytest
+from playwright.async_api import expect
+
+from cluster import health
+from cluster.output.disk import LocalDisk
+from cluster.output.rows import Row
+from tests.unit.actors.sinks.harness import Receiver, publish
+from tests.waiting import until
+from tests.web.browser import opened
+from tests.web.console_site import fleet_console_of
+from tests.web.fleet_site import WARM, truck
+from tests.web.test_console_health import BOSS, log_in
+from tests.web.test_console_page import check_screen
+from tests.written_rows import write_rows
+
+pytestmark = pytest.mark.slow
+
+HOUR_S = 3600
+
+
+def last_week():
+    """Yield (age in seconds, reading) for 6,000 trucks of acme and 4,000 of bolt.
+
+    One truck of each customer has fallen silent, and one has been warm once. acme-1 reaches 7 degrees every day.
+    """
+    for customer, trucks in (("acme", 6000), ("bolt", 4000)):
+        for number in range(trucks):
+            yield 5 * HOUR_S if number == 3777 else 60, truck(f"{customer}-{number}", 4)
+        for hour in range(1, 6 * 24 + 1):
+            yield hour * HOUR_S, truck(f"{customer}-2", 12 if hour in (50, 51) else 4)
+    for hour in range(1, 6 * 24 + 1):
+        yield hour * HOUR_S, truck("acme-1", 7 if hour % 24 == 12 else 4)
+
+
+@contextlib.asynccontextmanager
+async def fleet_with_a_past(folder, **sections):
+    """Yield the console, and the webhook that receives the results of all conditions."""
+    now_us = time.time_ns() // 1000
+    timed = sorted(((now_us - age_s * 10**6, one) for age_s, one in last_week()), key=lambda pair: pair[0])
+    rows = [Row(0, 1, "boss/depot", 1, n, None, at_us, at_us, one, [], []) for n, (at_us, one) in enumerate(timed, 1)]
+    write_rows(LocalDisk(folder / "output"), 0, rows)
+    sections["output"] = {"path": "output", "all": True}
+    async with Receiver() as hook, fleet_console_of(folder, hook, "exists condition", **sections) as console:
+        yield console, hook
+
+
+async def go_to(page, screen):
+    await page.get_by_role("navigation").get_by_role("link", name=screen).click()
+
+
+async def find_the_silent_truck(page, total, silent):
+    """Go from the first screen to the chart of acme-3777."""
+    await expect(page.get_by_role("main")).to_contain_text(f"{total} {len(silent)} silent")
+    await page.get_by_role("link", name=f"{len(silent)} silent").click()
+    await expect(page.get_by_role("table", name="Devices").get_by_role("link")).to_have_text(silent)
+    await page.get_by_role("link", name="acme-3777").click()
+    await expect(page.get_by_role("main")).to_contain_text("Last seen 5 h ago")
+    await expect(page.get_by_role("img", name="Chart of temp")).to_be_visible()
+
+
+async def tune_an_alarm(page, name, outcomes):
+    """Fill in a new condition, and try each threshold on the past."""
+    await go_to(page, "Alarms")
+    await page.get_by_role("link", name="New condition").click()
+    for label, text in (("Name", name), ("Attribute", "temp"), ("Separately for each", "customer, truck")):
+        await page.get_by_label(label, exact=True).fill(text)
+    for threshold, outcome in outcomes.items():
+        await page.get_by_label("Threshold").fill(threshold)
+        await expect(page.get_by_role("region", name="When would it have fired?")).to_contain_text(outcome)
+    await expect(page.get_by_role("main")).to_contain_text(WARM)
+
+
+async def save(page, name):
+    await page.get_by_role("button", name="Save").click()
+    await expect(page.get_by_role("main")).to_contain_text(f"The condition {name} is saved")
+
+
+def alarms_at(hook):
+    return sorted(
+        (one.attributes["condition"], one.attributes["truck"])
+        for one in hook.accepted
+        if one.attributes.get("what") == "entered"
+    )
+
+
+async def test_an_operator_runs_the_fleet(tmp_path, browser, monkeypatch):
+    async with (
+        fleet_with_a_past(tmp_path) as (console, hook),
+        opened(browser, f"{console.url}/cluster#{console.key}") as page,
+    ):
+        main, verdict = page.get_by_role("main"), page.locator(".answer").first
+        await expect(verdict).to_contain_text("Yes.")
+        await find_the_silent_truck(page, "10,000", ["acme-3777", "bolt-3777"])
+
+        await tune_an_alarm(page, "warm", {"6": "8 alarms for 3 devices", "8": "2 alarms for 2 devices"})
+        assert (await console.cluster.admin.conditions(), hook.requests) == ([], [])
+        await save(page, "warm")
+        await publish(console.cluster, [truck("acme-1", 7), truck("bolt-5", 11)], **BOSS)
+        await until(lambda: alarms_at(hook) == [("warm", "bolt-5")])
+        await go_to(page, "Sinks")
+        await expect(page.get_by_role("region", name="chat")).to_contain_text("Delivered1")
+
+        await go_to(page, "Alarms")
+        await page.get_by_role("button", name="Acknowledge warm bolt, bolt-5").click()
+        await expect(main).to_contain_text("Acknowledged by the console key")
+
+        hook.respond = lambda _: 503
+        await publish(console.cluster, [truck("acme-9", 10)], **BOSS)
+        await go_to(page, "Health")
+        await expect(verdict).to_contain_text(
+            f"Sink chat does not deliver: 127.0.0.1:{hook.port} responded with status 503"
+        )
+        monkeypatch.setattr(health, "STALL_S", 0.1)
+        await expect(verdict).to_contain_text("No. Sink chat has made no progress")
+        await expect(verdict).to_contain_text("responded with status 503")
+        await expect(main).to_contain_text("2 1 not acknowledged")
+        await check_screen(page)
+        hook.respond = lambda _: 200
+        await expect(verdict).to_contain_text("Yes.")
+        assert alarms_at(hook) == [("warm", "acme-9"), ("warm", "bolt-5")]
+
+
+async def test_a_customer_runs_only_its_own_part(tmp_path, browser, monkeypatch):
+    async with (
+        fleet_with_a_past(tmp_path, conditions={"bolt-secret": "customer == 'bolt' then when temp > 8 per truck"}) as (
+            console,
+            hook,
+        ),
+        opened(browser, f"{console.url}/cluster") as page,
+    ):
+        main, responses = page.get_by_role("main"), []
+
+        async def record(route):
+            response = await route.fetch()
+            responses.append(await response.text())
+            await route.fulfill(response=response)
+
+        await page.route("**/cluster/*", record)
+        await log_in(page, "acme")
+        await expect(page.get_by_role("navigation").get_by_role("link")).to_have_text(["Health", "Devices", "Alarms"])
+        await find_the_silent_truck(page, "6,000", ["acme-3777"])
+
+        await tune_an_alarm(page, "acme/warm", {"6": "7 alarms for 2 devices", "8": "1 alarm for 1 device"})
+        await page.get_by_label("Name", exact=True).fill("warm")
+        await page.get_by_role("button", name="Save").click()
+        await expect(page.get_by_role("alert")).to_contain_text("only conditions named 'acme/...'")
+        await page.get_by_label("Name", exact=True).fill("acme/warm")
+        await save(page, "acme/warm")
+        await publish(console.cluster, [truck("acme-5", 11), truck("bolt-5", 11)], **BOSS)
+        await until(lambda: alarms_at(hook) == [("acme/warm", "acme-5"), ("bolt-secret", "bolt-5")])
+        await expect(main).to_contain_text("1 active alarm, 1 not acknowledged")
+        await page.get_by_role("button", name="Acknowledge acme/warm acme, acme-5").click()
+        await expect(main).to_contain_text("Acknowledged by acme")
+
+        # The webhook is the operator's, so its failure and its backlog stay hidden.
+        hook.respond = lambda _: 503
+        monkeypatch.setattr(health, "STALL_S", 0.1)
+        await publish(console.cluster, [truck("bolt-6", 11)], **BOSS)
+        await console.ask_until("status", lambda one: not one["healthy"])
+        await go_to(page, "Health")
+        await expect(main).to_contain_text("1 All are acknowledged")
+        await expect(main).to_contain_text("Yes. The broker is serving.")
+        await check_screen(page)
+        await page.unroute_all(behavior="wait")
+        seen = "\n".join(responses)
+        assert "acme-5" in seen
+        assert [word for word in ("bolt", '"chat"', "status 503", '"total":10000', str(tmp_path)) if word in seen] == []
+
+        token = await console.log_in("acme")
+        (other, *_) = (one for one in (await console.ask("alarms"))["alarms"] if one["condition"] == "bolt-secret")
+        for name, body in [
+            ("device", {"device": "bolt-5"}),
+            ("alarm-acknowledge", {"activation": other["activation"]}),
+            ("condition-remove", {"name": "bolt-secret"}),
+            ("sink-test", {"name": "chat"}),
+        ]:
+            answer = await console.http.post(f"/cluster/{name}", json=body, headers={"X-Kittiwake-Token": token})
+            assert answer.status in (400, 403), (name, await answer.text())
+        assert len(await console.cluster.admin.conditions()) == 2
