@@ -26,8 +26,12 @@ from actors.web.site import Site
 from cluster import connect
 from cluster.config import config_from
 from cluster.readings import CityGenerator
+from tests.unit.actors.sinks.harness import publish as publish_to
 from tests.web.browser import accessibility_findings, chromium, opened, served
+from tests.web.fleet_site import WARM, truck
 from tests.web.screenshots import FOLDER as MANUAL
+from tests.web.test_console_health import BOSS
+from tests.web.test_console_walks import fleet_with_a_past
 
 POLICY = """\
 apiVersion: kittiwake/v1
@@ -134,8 +138,24 @@ async def save_in_all_looks(page, folder, name):
     await page.set_viewport_size(size)
 
 
+async def save_health(folder):
+    """Photograph the first screen of a fleet whose webhook fails."""
+    with tempfile.TemporaryDirectory() as data:
+        async with (
+            fleet_with_a_past(Path(data), conditions={"warm": WARM}) as (console, hook),
+            chromium() as browser,
+            opened(browser, f"{console.url}/cluster#{console.key}", height=640) as page,
+        ):
+            hook.respond = lambda _: 503
+            await publish_to(console.cluster, [truck("acme-5", 11), truck("bolt-9", 9)], **BOSS)
+            for text in ("10,000 2 silent", "2 not acknowledged", "2 queued", "does not deliver"):
+                await expect(page.get_by_role("main")).to_contain_text(text)
+            await save(page, folder / "console-health")
+
+
 async def main(folder):
     (folder or MANUAL).mkdir(exist_ok=True)
+    await save_health(folder or MANUAL)
     with tempfile.TemporaryDirectory() as data:
         async with busy_cluster(Path(data)) as (broker, url), chromium() as browser, opened(browser, url) as page:
             async for name in screens(page):

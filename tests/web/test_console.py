@@ -239,7 +239,7 @@ async def test_try_counts_past_matches_and_stops_listening_by_itself(tmp_path, m
             await roof.publish({"no2": n})
         last = json.loads((await stream.content.read()).splitlines()[-1])
         assert [one["what"] for one in last["newest"]] == ["left", "entered"]
-        await console.until_clients("console", 0)
+        await console.until_clients("console-try", 0)
 
 
 async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():

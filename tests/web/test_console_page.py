@@ -98,7 +98,7 @@ async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, br
         await press(page, "link", "Size")
         await expect(page.get_by_role("img", name="Slices: 2 now, between 1 and 2").locator("canvas")).to_be_visible()
         await check_screen(page)
-        await console.until_clients("console", 0)
+        await console.until_clients("console-try", 0)
 
 
 async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_path, browser, monkeypatch):
@@ -115,9 +115,9 @@ async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_p
         await expect(page.get_by_role("alert")).to_have_text("The name or the secret is wrong.")
         await check_screen(page)
         await page.keyboard.type("b\n")
-        await console.until_clients("boss/console", 1)
+        await console.until_clients("boss/console-try", 1)
         await press(page, "button", "Pause updates")
-        await console.until_clients("boss/console", 0)
+        await console.until_clients("boss/console-try", 0)
         await press(page, "link", "Health")
         await expect(main).to_contain_text("Yes.")
         with monkeypatch.context() as patch:

@@ -7,8 +7,8 @@
     watch         polls the coordinator once for all open consoles, and keeps an hour of samples
     health        the Health screen: the verdict, and a summary of each part
     sinks         the Sinks screen, which also tests sinks and resends dead letters
-    devices       the Devices screen
-    alarms        the Alarms screen
+    devices/      the Devices screen
+    alarms/       the Alarms screen
     overview      builds the Cluster and Size screens
     rates         averages the rates on those screens, so that the layers agree
     publications  reads recent publications from the matched output
@@ -16,5 +16,5 @@
     why           the Why screen: finds a publication, and traces its delivery to one client
     stops         presents that trace as five stages, from published to consumed
 
-The browser code is in `page/console/`. See docs/reference/web.md.
+The browser code is in `page/console/`. See docs/reference/console.md.
 """

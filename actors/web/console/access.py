@@ -76,9 +76,9 @@ class Caller:
             return Visitor(self.users, INTERNAL_USER, is_logged_in=True)
         return Visitor(self.users, self.session.user, self.session.login.guest, is_logged_in=True)
 
-    def connect(self, **options: Any) -> Client:
+    def connect(self, name: str = "console", **options: Any) -> Client:
         """Return a client with the caller's permission, which the cluster enforces. `options` are those of `Client`."""
-        name = f"console-{secrets.token_hex(4)}"
+        name = f"{name}-{secrets.token_hex(4)}"
         if self.session is not None:
             return self.site.connect(client_id=f"/{name}", user=self.name, password=self._password, **options)
         if self.has_users:

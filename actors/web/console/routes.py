@@ -192,9 +192,9 @@ class _Console:
         """Stream a filter's live matches as JSON lines, subscribing as the logged-in user."""
         require_operator(caller)
         parsed, rule = trying.read_text((await body_of(request, _Try)).text, self._config)
-        connect = caller.connect
+        connect = partial(caller.connect, "console-try")
         if caller.has_users and caller.session is None:
-            client_id = f"{prefix_of(self._config.web.user)}/console-{secrets.token_hex(3)}"
+            client_id = f"{prefix_of(self._config.web.user)}/console-try-{secrets.token_hex(3)}"
             connect = partial(self._site.connect, client_id=client_id)
         if self._listeners.locked():
             raise KittiwakeError(f"{LISTENERS_MAX} consoles listen already")
