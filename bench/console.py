@@ -132,6 +132,7 @@ async def load_pages(url: str, key: str, loads: int) -> tuple[dict[str, list[flo
                 appeared_ms, asked, failed = await page.evaluate(_RESULT)
             if failed:
                 raise RuntimeError(f"the page {screen} got errors for {failed}")
+            print(f"{screen} appeared in {appeared_ms:.0f} ms", file=sys.stderr)
             times_ms.setdefault(screen[2:], []).append(appeared_ms)
             requests[screen] = [(path, body) for path, body in asked if not path.endswith("/about")]
     return times_ms, list(requests.values())

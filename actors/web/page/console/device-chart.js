@@ -33,6 +33,15 @@ function columnsOf({ times, values, lows, highs }) {
   return [0, 1, 2, 3].map((column) => rows.map((row) => row[column]));
 }
 
+/** @param {number} time @param {number} stepS the distance between two labels */
+function timeLabel(time, stepS) {
+  const text = (/** @type {Intl.DateTimeFormatOptions} */ parts) => new Date(1000 * time).toLocaleString("en-GB", parts);
+  if (stepS >= 28 * 86400) return text({ month: "short", year: "numeric" });
+  if (stepS >= 86400) return text({ day: "numeric", month: "short" });
+  if (stepS >= 3 * 3600) return text({ weekday: "short", hour: "2-digit", minute: "2-digit" });
+  return text({ timeStyle: stepS < 60 ? "medium" : "short" });
+}
+
 class DeviceChart extends HTMLElement {
   /** @type {uPlot | null} */
   #plot = null;
@@ -63,10 +72,9 @@ class DeviceChart extends HTMLElement {
     const sides = sidesOf(this.#lines);
     const axis = { stroke: colour("--muted"), ticks: { show: false }, font: `11px ${style.fontFamily}` };
     const grid = { stroke: colour("--line"), width: 1 };
-    const label = (/** @type {number} */ time, /** @type {number} */ stepS) =>
-      new Date(1000 * time).toLocaleString("en-GB", stepS >= 86400 ? { day: "numeric", month: "short" }
-        : stepS >= 3 * 3600 ? { weekday: "short", hour: "2-digit", minute: "2-digit" } : { timeStyle: stepS < 60 ? "medium" : "short" });
     const [pointed] = this.children;
+    const joined = uPlot.join(/** @type {any} */ (this.#lines.map(columnsOf)));
+    const [first, last] = [joined[0][0], joined[0][joined[0].length - 1]];
     /** @type {uPlot.Options} */
     const options = {
       width: this.clientWidth,
@@ -74,9 +82,9 @@ class DeviceChart extends HTMLElement {
       padding: [10, sides.includes("right") ? 0 : 28, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, points: { show: false } },
-      scales: { x: { range: (_, first, last) => (last - first < 10 ? [first - 5, last + 5] : [first, last]) } },
+      scales: { x: { range: last - first < 10 ? [first - 5, last + 5] : [first, last] } },
       axes: [
-        { ...axis, size: 26, space: 80, grid: { show: false }, values: (_, times, _axis, _space, stepS) => times.map((time) => label(time, stepS)) },
+        { ...axis, size: 26, space: 80, grid: { show: false }, values: (_, times, _axis, _space, stepS) => times.map((time) => timeLabel(time, stepS)) },
         { ...axis, scale: "left", size: 48, grid },
         { ...axis, scale: "right", size: 48, side: 1, grid: { show: false }, show: sides.includes("right") },
       ],
@@ -94,7 +102,7 @@ class DeviceChart extends HTMLElement {
       },
     };
     this.#plot?.destroy();
-    this.#plot = new uPlot(options, uPlot.join(/** @type {any} */ (this.#lines.map(columnsOf))), this);
+    this.#plot = new uPlot(options, joined, this);
   }
 }
 
