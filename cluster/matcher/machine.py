@@ -206,7 +206,7 @@ class Matcher:
         for change in message.changes:
             # Until an access point receives Retire, it also sends changes to the key group's previous owner.
             group = key_group(change.subscription)
-            if self._owns(group, message.epoch):
+            if self._owns(group, message.epoch, access_point.slot):
                 self._apply(change, group)
                 if self._transfer is not None:
                     self._out += self._transfer.changed(access_point.slot, change, group)
@@ -214,16 +214,20 @@ class Matcher:
         answer: Message = Applied(message.connection_point, [change.change for change in message.changes])
         self._out.append(Send(access_point, answer))
 
-    def _owns(self, group: int, epoch: int) -> bool:
+    def _owns(self, group: int, epoch: int, access_point: int) -> bool:
         """Return whether to apply a subscription change for this key group, sent under cluster view `epoch`.
 
-        It must own the group in the current or the next view. A change from an earlier epoch is ignored for a returning
-        group, because this matcher may have missed later changes.
+        It must own the group in the current or the next view. For an incoming group, a change is ignored if it is from
+        an earlier epoch, or precedes its access point's Mark. It was sent for an earlier or aborted view change, and
+        this matcher may have missed the subscription's removal since.
         """
         assert self._view is not None, "a subscription before a view"
-        return self._view.holds(self._slot, group) or (
-            self._transfer is not None and epoch >= self._view.epoch and self._transfer.after.holds(self._slot, group)
-        )
+        if self._view.holds(self._slot, group):
+            return True
+        transfer = self._transfer
+        if transfer is None or epoch < self._view.epoch or transfer.awaits_mark(access_point):
+            return False
+        return transfer.after.holds(self._slot, group)
 
     def _apply(self, change: SubscriptionChange, group: int) -> None:
         """Apply a subscription change, unless a newer change to that subscription has already been applied."""

@@ -183,12 +183,15 @@ class GroupTransfer:
         self._begun = True
         self._unmarked.discard(access_point)
 
+    def awaits_mark(self, access_point: int) -> bool:
+        return access_point in self._unmarked
+
     def changed(self, access_point: int, change: SubscriptionChange, group: int) -> list[Instruction]:
         """Return the messages that forward a subscription change to its key group's new owners.
 
         Nothing is forwarded before the copy starts, or after the access point's Mark, when it sends to both owners.
         """
-        if not self._begun or access_point not in self._unmarked:
+        if not self._begun or not self.awaits_mark(access_point):
             return []
         targets = self.targets.get(group, ())
         self.sent_on += bool(targets)

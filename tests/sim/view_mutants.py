@@ -214,7 +214,7 @@ def swept_is_copied(replace: Replace) -> None:
 
 @mutant("a change for a group that has moved away is applied at its former owner", seeds=280, scenario="matchers")
 def late_change_applied(replace: Replace) -> None:
-    replace(Matcher, "_owns", lambda self, group, epoch: True)
+    replace(Matcher, "_owns", lambda *_: True)
 
 
 # The access point -------------------------------------------------------------------------------------------------

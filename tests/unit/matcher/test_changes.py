@@ -338,6 +338,21 @@ def test_a_late_change_is_not_taken_for_one_of_a_group_that_comes_back() -> None
     assert bench.hits(3, (0,)) == {*STAYS, *MOVES[1:3]}
 
 
+def test_a_late_change_of_an_aborted_view_change_is_ignored_in_the_next_one() -> None:
+    """The subscription was removed after the abort, and only its owner was told."""
+    bench = Bench(1).prepare()
+    bench.tell(COORDINATOR_PEER, Abort(2))
+    bench.after = view(3, access_points=(4, 6), exit_points=(0, 2), matchers=(0, 1))
+    bench.prepare()
+    bench.tell(AP4, Mark(2))
+    bench.change(change(70, MOVES[0]))
+    for by in (AP4, AP6):
+        bench.tell(by, Mark(3))
+    bench.tell(M0, GroupCopy(3, [change(80, MOVES[1])]))
+    bench.rest()
+    assert bench.hits(3) == {MOVES[1]}
+
+
 def sweeping(monkeypatch: pytest.MonkeyPatch, after: View) -> Bench:
     """Return a source matcher that has prepared view `after` but not yet deleted its stale subscriptions."""
     monkeypatch.setattr(matcher_module, "SWEEP_ENTRIES", 1)
