@@ -556,7 +556,7 @@ class DurableSession(SessionQueue):
 
         Returns False if one of the queue positions was never sent.
         """
-        return self._settlement.refuse(positions, now_ms)
+        return self._settlement.refuse(positions, self._redelivered_for, now_ms)
 
     def reject(self, rejections: Iterable[tuple[int, str]]) -> bool:
         """Make dead letters of these (position, reason) pairs. Return False if a position was never sent."""

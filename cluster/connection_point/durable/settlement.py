@@ -106,8 +106,8 @@ class Settlement:
                 self._changed()
         return True
 
-    def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
-        """Schedule the redelivery of notifications that the client has refused.
+    def refuse(self, positions: Iterable[int], held: Container[int], now_ms: int) -> bool:
+        """Schedule the redelivery of notifications that the client has refused, for the subscriptions in `held`.
 
         Returns False if one of the queue positions was never sent.
         """
@@ -120,6 +120,8 @@ class Settlement:
             if not self.reports_handed:
                 progress.count(position)
             self.unacknowledged([position])
+            if position in self._queue.entries:
+                self._narrow_to(self._queue.entries[position], held)  # `keep` skipped it while it was in flight
             if position in self._queue.entries:
                 progress.refuse(position, now_ms)
                 self._changed()
@@ -193,7 +195,8 @@ class Settlement:
         """
         progress = self._delivery_progress
         for entry in list(self._queue.entries.values()):
-            if entry.position in progress.flight or (keeps_redeliveries and entry.position in progress.deliveries):
+            is_with_client = entry.position in progress.flight and entry.position not in progress.delayed
+            if is_with_client or (keeps_redeliveries and entry.position in progress.deliveries):
                 continue
             numbers = columns.u32(entry.numbers)
             known = numbers[numbers < len(live)]  # `live` does not cover subscriptions closed before a restart
@@ -207,10 +210,13 @@ class Settlement:
         Other subscriptions are removed from every notification, even from those in flight.
         """
         for entry in list(self._queue.entries.values()):
-            numbers = columns.unpack(columns.UINT32, entry.numbers)
-            kept = [number for number in numbers if number in held]
-            if len(kept) < len(numbers):
-                self.narrow(entry, columns.pack(columns.UINT32, kept))
+            self._narrow_to(entry, held)
+
+    def _narrow_to(self, entry: OwedNotification, held: Container[int]) -> None:
+        numbers = columns.unpack(columns.UINT32, entry.numbers)
+        kept = [number for number in numbers if number in held]
+        if len(kept) < len(numbers):
+            self.narrow(entry, columns.pack(columns.UINT32, kept))
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
         """Reduce a notification's matches to these subscription numbers, and remove it if none is left."""

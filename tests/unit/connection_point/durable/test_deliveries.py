@@ -164,6 +164,23 @@ async def test_later_notifications_go_on_while_a_refused_one_waits(monkeypatch):
         assert await take(subscription, 1) == [(2, False)]
 
 
+@pytest.mark.parametrize("refused_first", [False, True])
+@conversation
+async def test_a_refused_notification_is_not_kept_for_a_closed_subscription(monkeypatch, refused_first):
+    monkeypatch.setattr(delivery_progress, "RETRY_MS", 60_000)
+    async with LocalCluster() as local, local.connect("p") as publisher, durable(local) as client:
+        subscription = await client.subscribe("n > 0")
+        await publisher.publish({"n": 1})
+        await (await anext(subscription)).refuse()
+        notification = await anext(subscription)
+        steps = [notification.refuse, subscription.close]
+        for step in steps if refused_first else reversed(steps):
+            await step()
+        sessions = local._assembly.roles[HOME].machine.parts.table.sessions.values()
+        (session,) = [one.durable for one in sessions if one.durable is not None]
+        await until(lambda: session.unsettled == 0)
+
+
 @pytest.mark.parametrize("subscribes", [False, True])
 @conversation
 async def test_the_client_wide_stream_begins_with_the_backlog(subscribes):
