@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import re
 from pathlib import Path
 
 from aiohttp import web
@@ -22,6 +23,8 @@ CONTENT_TYPES = {
     ".txt": "text/plain",
 }
 CACHE_FOR_EVER = "public, max-age=31536000, immutable"
+COMMENT_LINES = re.compile(rb"^[ \t]*(?://.*|/\*(?:[^*]|\*(?!/))*\*/)$", re.MULTILINE)
+"""A JavaScript comment that shares no line with code."""
 
 
 class StaticBody:
@@ -66,12 +69,17 @@ class PageFiles:
         contents = {path: path.read_bytes() for path in sorted(FOLDER.rglob("*")) if path.suffix in CONTENT_TYPES}
         self.digest = _digest(b"\0".join(contents.values()))
         self._bodies = {
-            path.relative_to(FOLDER).as_posix(): StaticBody(
-                content.replace(b'"@/', f'"{self.digest}/'.encode()) if path.suffix == ".html" else content,
-                CONTENT_TYPES[path.suffix],
-            )
+            path.relative_to(FOLDER).as_posix(): StaticBody(self._served(path, content), CONTENT_TYPES[path.suffix])
             for path, content in contents.items()
         }
+
+    def _served(self, path: Path, content: bytes) -> bytes:
+        if path.suffix == ".html":
+            return content.replace(b'"@/', f'"{self.digest}/'.encode())
+        if path.suffix == ".js" and path.parent.name != "vendor":
+            # Comments and type annotations are a quarter of the compressed scripts. Line numbers stay valid.
+            return COMMENT_LINES.sub(lambda found: b"\n" * found[0].count(b"\n"), content)
+        return content
 
 
 def _digest(content: bytes) -> str:

@@ -117,7 +117,13 @@ async def test_every_file_is_served_and_nothing_else_and_only_the_map_may_be_emb
         for path in files.FOLDER.rglob("*.*"):
             if path.suffix in (".js", ".css", ".json"):
                 answer = await http.get(f"/{site.files.digest}/{path.relative_to(files.FOLDER)}")
-                assert await answer.read() == path.read_bytes()
+                served, stored = await answer.read(), path.read_bytes()
+                if path.suffix != ".js" or path.parent == vendor.FOLDER:
+                    assert served == stored
+                for line, original in zip(served.split(b"\n"), stored.split(b"\n"), strict=True):
+                    assert line == original or (not line and original.lstrip().startswith((b"//", b"/*", b"*")))
+        script = await (await http.get(f"/{site.files.digest}/city/map.js")).text()
+        assert "@param" not in script
         for path in ("/app.css", "/000000000000/app.css", f"/{site.files.digest}/..%2Fserver.py"):
             async with http.get(path) as answer:
                 assert answer.status == 404
