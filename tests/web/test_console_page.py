@@ -1,12 +1,17 @@
 """The console in Chromium: every screen by keyboard alone, with hostile names, checked for accessibility."""
 
+import asyncio
+
+import pytest
 from playwright.async_api import expect
 
+from actors.web.console.key import new_key
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import PublishPacket
 from tests.unit.mqtt.device import Device
 from tests.web.browser import accessibility_findings, opened
 from tests.web.console_site import console_of
+from tests.web.fleet_site import fleet_of, truck
 from tests.web.test_console import set_users
 
 HOSTILE = "<img src=x onerror=alert(1)>\"'&a=#?%שלום" + "W" * 80
@@ -147,3 +152,38 @@ async def test_an_unread_payload_is_shown_as_text_with_its_setting(tmp_path, bro
         await check_screen(page)
         await console.ask("payloads", status=401, token="wrong")
         await Device.close_all()
+
+
+@pytest.mark.slow
+async def test_no_keystroke_or_click_is_lost_on_the_alarms_screen(tmp_path, browser):
+    rule = "temp is number and (lat > 0 or lon > 0) then when temp > {} per truck".format
+    async with (
+        fleet_of(tmp_path) as fleet,
+        opened(browser, f"{fleet.url}/cluster#{new_key(fleet.broker.config)}") as page,
+    ):
+        main, both_clicked = page.get_by_role("main"), asyncio.Event()
+        await fleet.boss.define("warm", rule(8))
+        await page.get_by_role("navigation").get_by_role("link", name="Alarms").click()
+        await page.get_by_role("link", name="warm", exact=True).click()
+        await page.get_by_label("Threshold").select_text()
+        await page.keyboard.type("-18.5")
+        await expect(page.locator("dd.rule-text")).to_have_text(rule(-18.5))
+        await page.keyboard.press("Enter")
+        await expect(main).to_contain_text("The condition warm is saved")
+
+        async def hold(route):
+            await both_clicked.wait()
+            await route.continue_()
+
+        await page.route("**/alarm-acknowledge", hold)
+        await fleet.boss.publish_many([truck("acme-1", -12), truck("acme-2", -12)])
+        await expect(main).to_contain_text("2 active alarms, 2 not acknowledged")
+        for name in ("acme-1", "acme-2"):
+            await page.get_by_role("button", name=f"Acknowledge warm {name}").click()
+        both_clicked.set()
+        await expect(main).to_contain_text("2 active alarms, 0 not acknowledged")
+
+        for screen, heading in (("Health", "Is everything being delivered?"), ("Alarms", "Which alarms are active?")):
+            await page.get_by_role("navigation").get_by_role("link", name=screen).click()
+            await expect(page.get_by_role("heading", level=1)).to_have_text(heading)
+        await expect(main).not_to_contain_text("is saved")

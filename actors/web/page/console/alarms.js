@@ -8,11 +8,30 @@ import { Change, Query, session } from "./session.js";
 
 const alarms = new Query("alarms");
 const conditions = new Query("conditions");
-const acknowledging = new Change("alarm-acknowledge");
-
-export const question = "Which alarms are active?";
+/** @type {Map<string, Change>} one for each activation, so that a slow one does not swallow the next click */
+const acknowledging = new Map();
 
 const isEditing = () => Boolean(chosen("condition") || chosen("new"));
+
+export const question = () => (isEditing() ? "When should an alarm be raised?" : "Which alarms are active?");
+
+/** Drop the outcomes that the list has shown, because they would be out of date on the next visit. */
+export function leave() {
+  if (isEditing()) return;
+  editor.dropOutcome();
+  for (const [activation, { busy }] of acknowledging) if (!busy) acknowledging.delete(activation);
+}
+
+/** @param {unknown[]} activation */
+function acknowledge(activation) {
+  const change = acknowledging.get(String(activation)) ?? new Change("alarm-acknowledge");
+  acknowledging.set(String(activation), change);
+  change.send({ activation });
+}
+
+/** @param {Change} change */
+const refusalView = ({ failure, answered }) =>
+  failure ? html`<p class="failure" role="alert">An alarm of <bdi>${answered.activation[0]}</bdi> was not acknowledged: ${failure.error}</p>` : nothing;
 
 export function refresh() {
   if (session.about.defines !== "none" || isEditing()) {
@@ -39,7 +58,7 @@ function activeView() {
           @input=${(/** @type {Event} */ event) => choose({ search: typed(event) })}>
       </label>
     </div>
-    ${failureView(alarms)}${failureView(acknowledging)}
+    ${failureView(alarms)}${[...acknowledging.values()].map(refusalView)}
     ${alarms.data && (active || !note)
       ? html`<p class="answer ${unacknowledged ? "bad" : active ? "warn" : "good"}" role="status">${verdict}</p>`
       : nothing}
@@ -68,7 +87,7 @@ function alarmView({ activation, condition, key, device, silent, since_s, values
   let state = html`<span class="badge bad">not acknowledged</span>`;
   if (acknowledged) state = html`<p class="muted">Acknowledged by <bdi>${acknowledged.by}</bdi>, ${clock(acknowledged.at_s)}</p>`;
   else if (session.about.defines !== "none") {
-    state = html`<button @click=${() => acknowledging.send({ activation })}>
+    state = html`<button aria-disabled=${acknowledging.get(String(activation))?.busy ?? false} @click=${() => acknowledge(activation)}>
       Acknowledge<span class="spoken"> ${condition} ${key}</span>
     </button>`;
   }

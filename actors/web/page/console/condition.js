@@ -1,7 +1,7 @@
 // The form in which a condition is created, changed or removed. It shows the rule's text, and tries it on the past.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { chosen, link } from "./address.js";
+import { chosen, link, screenName } from "./address.js";
 import { failureView, typed } from "./parts.js";
 import { EMPTY, formOf, textOf } from "./rule-form.js";
 import { Change, Query, session } from "./session.js";
@@ -9,6 +9,8 @@ import { timelineView } from "./timeline.js";
 
 /** A trial reads the whole period, so it starts only after the form has been unchanged for this long. */
 const SETTLED_MS = 700;
+/** A field of type `number` reports an unfinished "-" as empty, and the next redraw would erase it. */
+const NUMBER = String.raw` *-?\d+(\.\d+)?([eE][\-+]?\d+)? *`;
 const KINDS = { ">": "a value is too high", "<": "a value is too low", silent: "a device is silent", text: "a rule that I write applies" };
 const PERIODS = { 3600: "hour", 86400: "day", 604800: "week", 2592000: "30 days" };
 
@@ -32,9 +34,11 @@ let draft = null;
 let timer = 0;
 let outcome = "";
 
+const openAddress = () => `${screenName()}/${chosen("new")}/${chosen("condition")}`;
+
 /** Open the form that the address names, unless it is open. @param {any} listed the answer to `conditions` */
 export function refresh({ conditions, prefix, per }) {
-  const address = `${chosen("new")}/${chosen("condition")}`;
+  const address = openAddress();
   const stored = conditions.find((/** @type {any} */ one) => one.name === chosen("condition"));
   if (draft?.address === address && (draft.stored || !stored)) return;
   const form = stored ? { ...formOf(stored.text, stored.of), name: stored.name } : { ...EMPTY, name: prefix, per };
@@ -48,6 +52,8 @@ export function close() {
   clearTimeout(timer);
   draft = null;
 }
+
+export const dropOutcome = () => void (outcome = "");
 
 export const outcomeView = () => (outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing);
 
@@ -69,7 +75,7 @@ async function evaluate(own) {
 
 /** @param {Draft} own @param {keyof typeof EMPTY} name @param {string} value */
 function edit(own, name, value) {
-  if (name === "kind" && value === "text") own.form.text = textOf(own.form);
+  if (name === "kind" && value === "text") own.form.text = textOf(own.form) || own.form.text;
   own.form[name] = value;
   own.saving.failure = null;
   clearTimeout(timer);
@@ -79,14 +85,15 @@ function edit(own, name, value) {
 
 /** @param {Change} change @param {any} body @param {string} done */
 async function submit(change, body, done) {
+  const address = openAddress();
   if (!(await change.send(body))) return session.redraw();
   outcome = `The condition ${body.name} is ${done}.`;
-  location.hash = link("alarms");
+  if (address === openAddress()) location.hash = link("alarms"); // else the user has moved on meanwhile
 }
 
 export function view() {
   const own = draft;
-  if (!own) return html`<p class="muted" aria-busy="true">Loading the condition.</p>`;
+  if (own?.address !== openAddress()) return html`<p class="muted" aria-busy="true">Loading the condition.</p>`;
   const back = html`<p><a href=${link("alarms")}>All alarms and conditions</a></p>`;
   if (chosen("condition") && !own.stored) return html`${back}<p class="failure">You have no condition of this name.</p>`;
   return html`${back}<div class="columns narrow-first">${formView(own)}${trialView(own)}</div>`;
@@ -100,7 +107,7 @@ function formView(own) {
   /** @param {keyof typeof EMPTY} name @param {string} label @param {string} example @param {boolean} required */
   const field = (name, label, example, required = true) => html`<label>${label}
     <input .value=${form[name]} placeholder=${example} ?required=${required} ?readonly=${name === "name" && Boolean(stored)}
-      type=${name === "threshold" ? "number" : "text"} step=${name === "threshold" ? "any" : nothing}
+      pattern=${name === "threshold" ? NUMBER : nothing} title=${name === "threshold" ? "A number, such as -18 or 7.5" : nothing}
       spellcheck="false" autocapitalize="none" @input=${changed(name)}>
   </label>`;
   function save(/** @type {Event} */ event) {

@@ -36,8 +36,9 @@ export async function refresh() {
   const wanted = { device: chosen("device"), names: lines(), hours: hours() };
   // A complete chart changes only with a new reading.
   const state = JSON.stringify([wanted, seenS]);
-  if (seenS && (state !== charted || chart.failure || !chart.data?.complete)) chart.load(wanted);
-  charted = state;
+  if (!seenS || (state === charted && !chart.failure && chart.data?.complete)) return;
+  charted = chart.busy ? "" : state; // a request in flight may lack the newest reading
+  chart.load(wanted);
 }
 
 /** Show whether a device reports. @param {any} one @param {string[]} cutOff the gateways that are cut off */

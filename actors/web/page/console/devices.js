@@ -7,19 +7,25 @@ import { ago, count, failureView, plural, typed } from "./parts.js";
 import { Query } from "./session.js";
 
 const ORDERS = Object.entries({ silent: "Silent first", newest: "Last seen", name: "Name" });
+/** How long the rows stay in place under a resting pointer or focus. */
+const HOLD_MS = 5000;
 
 const list = new Query("devices");
 const order = () => chosen("order") || "silent";
+/** @type {{link: Element | null, sinceMs: number}} */
+let held = { link: null, sinceMs: 0 };
 
-export const question = "Which devices are silent?";
+export const question = () => (chosen("device") ? "What has this device sent?" : "Which devices are silent?");
 
 export function refresh() {
   if (chosen("device")) return void device.refresh();
   const wanted = {
     search: chosen("search"), state: chosen("state"), topic: chosen("topic"), order: order(), page: Number(chosen("page")) || 0,
   };
-  // Do not reorder the rows while a link is hovered or focused.
-  const isHeld = document.querySelector(".devices tbody a:is(:hover, :focus-visible)");
+  // Do not reorder the rows while the user aims at a link. A pointer that was left there must not freeze the list.
+  const aimed = document.querySelector(".devices tbody a:focus-visible") ?? document.querySelector(".devices tbody a:hover");
+  if (aimed !== held.link) held = { link: aimed, sinceMs: performance.now() };
+  const isHeld = aimed && performance.now() - held.sinceMs < HOLD_MS;
   if (!isHeld || JSON.stringify(wanted) !== JSON.stringify(list.answered)) list.load(wanted);
 }
 
@@ -29,7 +35,8 @@ const narrow = (changes) => choose({ ...changes, page: "" });
 export function view() {
   if (chosen("device")) return device.view();
   const { data } = list;
-  if (!data) return list.failure ? failureView(list) : html`<p class="muted" aria-busy="true">Loading…</p>`;
+  if (!data && list.failure) return html`${failureView(list)}<div class="card">${controlsView()}</div>`;
+  if (!data) return html`<p class="muted" aria-busy="true">Loading…</p>`;
   const hasTopics = data.levels.length || chosen("topic");
   return html`
     ${failureView(list)}

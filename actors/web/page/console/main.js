@@ -18,7 +18,7 @@ import * as why from "./why.js";
 
 /**
  * @typedef {object} ConsoleScreen
- * @property {string} question its heading
+ * @property {string | (() => string)} question its heading
  * @property {() => unknown} view
  * @property {() => void} refresh called each second, and when a choice has changed
  * @property {() => void} [leave] called when the screen is closed, hidden or paused
@@ -122,13 +122,14 @@ function controls() {
 
 session.redraw = () => {
   const isOpen = session.about && !session.denied;
-  const screen = openScreen();
+  const { question, view } = openScreen();
+  const heading = typeof question === "string" ? question : question();
   document.title = isOpen ? `${capital(name)} · ${session.about.name} · Kittiwake` : "Kittiwake console";
   const page = html`
     <header class="top">
       <img src=${new URL("../icon.svg", import.meta.url).href} alt=""><b>Kittiwake</b>${isOpen ? controls() : nothing}
     </header>
-    <main>${isOpen ? html`<h1 tabindex="-1">${screen.question}</h1>${screen.view()}` : loginView(resume)}</main>`;
+    <main>${isOpen ? html`<h1 tabindex="-1">${heading}</h1>${view()}` : loginView(resume)}</main>`;
   render(page, document.body);
 };
 

@@ -8,7 +8,7 @@ const quoted = (name) => (/^([\p{L}_][\p{L}\p{N}_.]*|`.*`)$/u.test(name) ? name 
 
 /** Return the rule's text, or "" while a field is missing. @param {typeof EMPTY} form */
 export function textOf(form) {
-  const { kind, threshold } = form;
+  const [kind, threshold] = [form.kind, form.threshold.trim()];
   const [attribute, lasting, silence, per, only] = [form.attribute, form.lasting, form.silence, form.per, form.only].map((one) => one.trim());
   if (kind === "text") return form.text.trim() && form.text;
   if (kind === "silent") return silence && per && `${only || "true"} then silent ${silence} per ${per}`;
@@ -26,5 +26,6 @@ const SILENT = /^(?:true|(?<only>.+)) then (?<kind>silent) (?<silence>\w+) per (
 export function formOf(text, of) {
   const found = Object.entries((MEASURED.exec(text) ?? SILENT.exec(text))?.groups ?? {}).filter(([, value]) => value);
   const form = { ...EMPTY, ...Object.fromEntries(found) };
-  return !of.length && textOf(form) === text ? form : { ...EMPTY, kind: "text", text, of: of.join(", ") };
+  const unwrapped = { ...form, only: form.only.replace(/^\((.*)\)$/, "$1") }; // `textOf` puts an `or` in parentheses
+  return [form, unwrapped].find((one) => !of.length && textOf(one) === text) ?? { ...EMPTY, kind: "text", text, of: of.join(", ") };
 }

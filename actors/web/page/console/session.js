@@ -54,6 +54,7 @@ export class Query {
   answered = null;
   busy = false;
   #wanted = {};
+  #running = Promise.resolve();
 
   /** @param {string} name */
   constructor(name) {
@@ -65,12 +66,16 @@ export class Query {
     return !same(this.answered, this.#wanted);
   }
 
-  /** Send the request, and redraw when the response arrives. @param {object} question */
-  async load(question = {}) {
+  /** Send the request. Redraw and resolve when its response arrives, or that of a later one. @param {object} question */
+  load(question = {}) {
     this.#wanted = question;
-    if (this.busy) return;
+    if (!this.busy) this.#running = this.#run();
+    return this.#running;
+  }
+
+  async #run() {
     this.busy = true;
-    let answer;
+    let question, answer;
     do {
       question = this.#wanted;
       answer = await ask(this.name, question);

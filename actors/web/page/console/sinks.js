@@ -1,14 +1,14 @@
 // The Sinks screen: each sink's state, backlog, last error and dead letters, with buttons to test and to resend.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { ago, capital, commandView, count, failureView, period, plural, publicationView } from "./parts.js";
+import { ago, capital, clock, commandView, count, failureView, period, plural, publicationView } from "./parts.js";
 import { Change, Query, session } from "./session.js";
 
 /** @type {Record<string, string>} */
 const LEVELS = { running: "good", starting: "warn", retrying: "warn", disabled: "" };
 
 const sinks = new Query("sinks");
-/** @type {Map<string, Change>} the latest test or resend of each sink */
+/** @type {Map<string, {change: Change, at_s: number}>} the latest test or resend of each sink */
 const changes = new Map();
 
 export const question = "Do the sinks reach their destinations?";
@@ -73,23 +73,24 @@ function sinkView(sink, place) {
 /** @param {string} name the sink @param {string} request @param {string} text */
 function buttonView(name, request, text) {
   function send() {
-    if (changes.get(name)?.busy) return;
+    if (changes.get(name)?.change.busy) return;
     const change = new Change(request);
-    changes.set(name, change);
+    changes.set(name, { change, at_s: Date.now() / 1000 });
     change.send({ name });
   }
   // A disabled button would lose the keyboard's focus.
-  return html`<button aria-disabled=${changes.get(name)?.busy ?? false} @click=${send}>${text}</button>`;
+  return html`<button aria-disabled=${changes.get(name)?.change.busy ?? false} @click=${send}>${text}</button>`;
 }
 
-/** @param {Change | undefined} change */
-function outcomeView(change) {
-  if (!change) return nothing;
-  const { name, busy, failure, data } = change;
+/** @param {{change: Change, at_s: number} | undefined} latest */
+function outcomeView(latest) {
+  if (!latest) return nothing;
+  const { name, busy, failure, data } = latest.change;
+  const time = html`<span class="muted">(${clock(latest.at_s)})</span>`; // an old success must not pass for the present state
   if (busy) return html`<p class="answer">Sending…</p>`;
-  if (failure) return html`<p class="failure">${name === "sink-test" ? "The test" : "Resending"} has failed: ${failure.error}</p>`;
-  if (name === "sink-test") return html`<p class="answer good">${capital(data.text)}.</p>`;
+  if (failure) return html`<p class="failure">${name === "sink-test" ? "The test" : "Resending"} has failed: ${failure.error} ${time}</p>`;
+  if (name === "sink-test") return html`<p class="answer good">${capital(data.text)}. ${time}</p>`;
   return html`<p class="answer ${data.obstacles.length ? "warn" : "good"}">
-    Queued ${plural(data.resent, "dead letter")} again. ${data.obstacles.map((/** @type {string} */ one) => `${one}. `)}
+    Queued ${plural(data.resent, "dead letter")} again. ${data.obstacles.map((/** @type {string} */ one) => `${one}. `)}${time}
   </p>`;
 }
