@@ -14,19 +14,25 @@ const list = new Query("devices");
 const order = () => chosen("order") || "silent";
 /** @type {{link: Element | null, sinceMs: number}} */
 let held = { link: null, sinceMs: 0 };
+let hasLeft = false;
 
 export const question = () => (chosen("device") ? "What has this device sent?" : "Which devices are silent?");
+
+export const leave = () => void (hasLeft = true);
 
 export function refresh() {
   if (chosen("device")) return void device.refresh();
   const wanted = {
     search: chosen("search"), state: chosen("state"), topic: chosen("topic"), order: order(), page: Number(chosen("page")) || 0,
   };
+  const isOther = JSON.stringify(wanted) !== JSON.stringify(list.answered);
+  if (hasLeft && isOther) list.data = null; // the rows of an earlier visit would pass for the answer to this one
+  hasLeft = false;
   // Do not reorder the rows while the user aims at a link. A pointer that was left there must not freeze the list.
   const aimed = document.querySelector(".devices tbody a:focus-visible") ?? document.querySelector(".devices tbody a:hover");
   if (aimed !== held.link) held = { link: aimed, sinceMs: performance.now() };
   const isHeld = aimed && performance.now() - held.sinceMs < HOLD_MS;
-  if (!isHeld || JSON.stringify(wanted) !== JSON.stringify(list.answered)) list.load(wanted);
+  if (!isHeld || isOther) list.load(wanted);
 }
 
 /** Change what is listed, and return to the first page. @param {Record<string, string>} changes */
