@@ -79,6 +79,7 @@ async def test_a_heap_of_trucks_shows_its_worst_and_a_link_shows_a_track(tmp_pat
             assert (top["station"], top["text"]) == ("truck-5", "-12.4")
 
             await page.goto(f"{url}/?station=truck-5")
+            await expect(page.locator("#map .track")).to_be_attached()
             await until(page, TRACK_FILLS_THE_MAP)
             await expect(worst).to_have_class("disc level-3 selected named")
             await check_layout(page, f"track-{size}")
