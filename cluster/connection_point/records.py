@@ -30,7 +30,7 @@ from cluster.wire import frames
 from cluster.wire.compression import Decompressor
 from cluster.wire.frames import Bye
 from cluster.wire.mqtt_state import GuestLogin
-from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
     from cluster.connection_point.rules.folded_subscription import FoldedSubscription
@@ -346,7 +346,7 @@ class Session:
     @property
     def is_condition(self) -> bool:
         """Whether this is the internal session of a condition: a named rule that the cluster runs."""
-        return self.client_id.startswith(PUBLISHER_PREFIX)
+        return self.client_id.startswith(PUBLISHER_PREFIX) and self.client_id != ACKNOWLEDGER
 
     @property
     def is_frozen(self) -> bool:

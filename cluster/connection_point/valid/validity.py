@@ -54,6 +54,7 @@ from cluster.messages import (
 from cluster.messages.ids import first_number
 from cluster.messages.valid import ValidSearches
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
+from cluster.wire.results import ACKNOWLEDGER
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, removal_notice, withdrawal_notice
 from cluster.wire.split import is_split, publications_of
 
@@ -426,7 +427,7 @@ class Validity:
 
     def _report_removal(self, origin: Key, kept: Kept) -> None:
         """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
-        if self.report is not None and self._settings.forwarded:
+        if self.report is not None and self._settings.forwarded and origin[0] != ACKNOWLEDGER:
             for notice in _removal_notices(kept.key, origin, kept.payload):
                 self.report(REMOVALS, notice, None)
 
