@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from actors.web import users
 from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, ActiveAlarms, AlarmLog, Result, alarms_of
 from actors.web.site import Site
 from actors.web.users import Visitor
@@ -62,6 +63,7 @@ class ConditionAlarms:
         self._wanted_s = -math.inf
         self._answered = asyncio.Event()
         self._warning = ""
+        self._opened_s = time.monotonic()
         self._clear()
 
     def _clear(self) -> None:
@@ -134,7 +136,9 @@ class ConditionAlarms:
         # A role that can receive no result has no alarms.
         self._state = "live" if isinstance(error, FilterError) else "unavailable"
         self._answered.set()
-        if self._state != "live" and self._warning != (warning := str(error)):
+        if self._state == "live":
+            self._active = ActiveAlarms()
+        elif self._warning != (warning := str(error)):
             self._warning = warning
             log.warning("the web page gets no alarms for the user %r: %s", self._visitor.user, warning)
 
@@ -168,7 +172,10 @@ class ConditionAlarms:
                 task.cancel()
 
     async def _until_renewal(self, client: Client, outdated: asyncio.Event) -> None:
-        reconnections, until_s = client.reconnections, time.monotonic() + RENEW_S
+        # The console opens a view as soon as a role has changed, and the cluster may still apply the former role.
+        age_s = time.monotonic() - self._opened_s
+        is_early = self._quantities is None and age_s < users.USERS_LAG_S
+        reconnections, until_s = client.reconnections, time.monotonic() + (age_s / 2 if is_early else RENEW_S)
         while not outdated.is_set() and reconnections == client.reconnections and time.monotonic() < until_s:
             self._state = "live" if client.connected else "unavailable"
             await asyncio.sleep(RENEW_MIN_S)

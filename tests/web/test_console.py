@@ -8,7 +8,8 @@ import msgspec
 import yaml
 
 from actors.storage.users_file import write_users
-from actors.web.console import publications, trying
+from actors.web.console import health, publications, trying
+from actors.web.console.devices import DevicesScreen
 from actors.web.console.key import new_key
 from actors.web.console.overview import cluster_screen, sample_of, size_screen
 from actors.web.console.sharing import SharedAnswers
@@ -308,6 +309,22 @@ async def test_all_who_look_share_one_question_also_if_the_first_leaves():
     tasks[0].cancel()
     answer.set_result(7)
     assert (await asyncio.gather(*tasks[1:]), asked) == ([7, 7], [1])
+
+
+async def test_a_question_that_nobody_waits_for_ends_with_the_server(tmp_path, monkeypatch):
+    begun, tasks = asyncio.Event(), []
+
+    async def hang():
+        tasks.append(asyncio.current_task())
+        begun.set()
+        await asyncio.Future()
+
+    monkeypatch.setattr(DevicesScreen, "summary", lambda *_: hang())
+    monkeypatch.setattr(health, "SUMMARY_S", 0.01)
+    async with console_of(tmp_path) as console:
+        assert (await console.ask("health"))["devices"] == {"unknown": "still loading"}
+        await begun.wait()
+    assert [one.cancelled() for one in tasks] == [True]
 
 
 async def test_an_operator_whose_name_has_a_slash_can_listen(tmp_path):

@@ -9,17 +9,20 @@ import pytest
 import yaml
 from playwright.async_api import expect
 
+from actors.web import users
+from actors.web.console import routes, sharing
 from actors.web.console.alarms import acknowledgements, screen, trial
 from actors.web.console.key import new_key
-from cluster.client import connect
+from cluster.client import Client, connect
 from cluster.config import config_from
-from cluster.errors import KittiwakeError
+from cluster.errors import ConnectionLostError, KittiwakeError
 from cluster.wire.frames import Facts
-from cluster.wire.results import ACKNOWLEDGER, fact_attributes
+from cluster.wire.results import ACKNOWLEDGER, KEY_PREFIX, fact_attributes
+from cluster.wire.retention import REMOVALS_FILTER
 from tests.edge_broker import edge_broker
 from tests.web import fleet_site
 from tests.web.browser import opened
-from tests.web.fleet_site import WARM, fleet_of, truck
+from tests.web.fleet_site import WARM, fleet_of, set_users, truck
 from tests.web.test_console_page import check_screen
 
 STORED = {"output": {"path": "output", "all": True}}
@@ -63,6 +66,7 @@ async def alarms_become(ask, expected):
 async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activation(tmp_path, monkeypatch):
     monkeypatch.setattr(acknowledgements, "SETTLED_S", 0)
     conditions = {"conditions": {"warm": WARM, "city": "temp is number then when max(temp) > 8 per all"}}
+    conditions["valid"] = {"forwarded": True}
     own, other = "warm acme, acme-1", "warm bolt, bolt-1"
     async with fleet_of(tmp_path, conditions) as fleet:
         key, acme, bolt, portal = [await console_as(fleet, user) for user in (None, "acme", "bolt", "portal")]
@@ -98,15 +102,18 @@ async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activati
         assert (await alarms_become(key, everybodys))[own]["acknowledged"]["at_s"] == at_s
         await fleet.boss.publish_many([truck("acme-1", 4), truck("acme-1", 10)])
         again = await alarms_become(key, everybodys | {own: None})
+        as_a_link = await fleet.boss.subscribe(f"({REMOVALS_FILTER} and exists record) or exists last")
         await key("alarm-acknowledge", 400, activation=found[own]["activation"])
         await key("alarm-acknowledge", activation=again[own]["activation"])
         await alarms_become(key, everybodys | {own: "the console key"})
         assert len(await (await fleet.boss.subscribe(acknowledgements.FILTER, initial="valid")).caught_up()) == 3
+        await fleet.boss.publish({"last": True})
+        assert (await anext(as_a_link)).attributes == {"last": True}
 
 
 async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tmp_path):
     async with edge_broker(tmp_path) as broker:
-        store = acknowledgements.Acknowledgements(broker.config)
+        store = acknowledgements.Acknowledgements(broker.config, sharing.SharedAnswers())
         await store.add(("warm", 1, 5.0), "ana", "all", None)
         async with connect(broker.url) as reader:
             (real,) = await (await reader.subscribe(acknowledgements.FILTER, initial="valid")).caught_up()
@@ -115,8 +122,53 @@ async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tm
         instance = acknowledgements.FIRST_INSTANCE
         async with connect(broker.url, client_id=ACKNOWLEDGER, instance=instance) as publisher:
             await publisher.publish(changed, valid_for=math.inf)
+            await publisher.publish(changed | {"\0at": "never"}, valid_for=math.inf)
+            with pytest.raises(KittiwakeError, match="belongs to a condition"):
+                await publisher.publish({"a": 1}, valid_for=1, key=f"{KEY_PREFIX}warm")
         await broker.admin.define("other", WARM)  # makes the broker delete the results of unknown conditions
         assert list(await store.records()) == [("warm", 1, 5.0)]
+
+
+async def test_a_customer_gets_no_internals_no_late_answer_and_only_a_share_of_the_console(tmp_path, monkeypatch):
+    begun, may_end = asyncio.Event(), asyncio.Event()
+
+    async def conditions(_):
+        begun.set()
+        await may_end.wait()
+        return []
+
+    async def unreachable(*_):
+        raise ConnectionLostError("no connection to 192.0.2.1")
+
+    monkeypatch.setattr(Client, "conditions", conditions)
+    monkeypatch.setattr(Client, "undefine", unreachable)
+    for module, name, value in ((routes, "SLOW_S", 0), (routes, "PENDING_MAX", 1), (sharing, "VIEWS_MAX", 0)):
+        monkeypatch.setattr(module, name, value)
+    async with fleet_of(tmp_path) as fleet:
+        boss, acme = [await console_as(fleet, user) for user in ("boss", "acme")]
+        assert "192.0.2.1" in (await boss("condition-remove", 503, name="a"))["error"]
+        assert "192.0.2.1" not in (await acme("condition-remove", 503, name="acme/a"))["error"]
+        assert "too many users" in (await acme("alarms", 503))["error"]
+        assert (await boss("alarms"))["active"] == 0
+
+        late = asyncio.create_task(acme("conditions", 401))
+        await begun.wait()
+        assert "in flight" in (await acme("about", 503))["error"]
+        await acme("logout")
+        may_end.set()
+        assert "login has ended" in (await late)["error"]
+
+
+@pytest.mark.slow
+async def test_alarms_vanish_with_the_permission_although_the_broker_learns_of_it_later(tmp_path, monkeypatch):
+    async with fleet_of(tmp_path, {"conditions": {"warm": WARM}}) as fleet:
+        boss = await console_as(fleet, "boss")
+        await fleet.boss.publish_many([truck("boss-1", 9), truck("bolt-1", 9)])
+        await alarms_become(boss, {"warm boss, boss-1": None, "warm bolt, bolt-1": None})
+        with monkeypatch.context() as patch:
+            patch.setattr(users, "USERS_LAG_S", 20)
+            set_users(tmp_path, boss={"role": "customer"})
+            await alarms_become(boss, {"warm boss, boss-1": None})
 
 
 async def test_conditions_are_managed_under_the_visitors_role(tmp_path):

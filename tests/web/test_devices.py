@@ -41,7 +41,7 @@ def store(folder, readings, publisher="bridge", slot=0):
 
 
 def message(topic, payload, **attributes):
-    return {**payload_attributes(payload, 1, False, 1 << 20), "topic": topic, **attributes}
+    return {**payload_attributes(payload, 1, False, 4096), "topic": topic, **attributes}
 
 
 def names(answer):
@@ -126,6 +126,7 @@ async def test_bounds_are_kept_and_shown(tmp_path, monkeypatch):
         device = await console.ask("device", device="69")
         assert (len(device["values"]), device["has_more_values"], len(values(device)["topic"])) == (3, True, 259)
         assert (device["message"]["payload"][:5], device["message"]["is_cut"]) == ("ff ff", True)
+        assert device["message"]["bytes"] == 9000
 
 
 async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):

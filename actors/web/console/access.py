@@ -18,7 +18,7 @@ from actors.web.sessions import AccessDenied, Session, Sessions
 from actors.web.site import Site
 from actors.web.users import KnownUsers, Visitor
 from cluster.client import Client
-from cluster.errors import KittiwakeError, RefusedError
+from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.users.gate import WRONG, Gate, LoggedIn, LoginRequest
 from cluster.users.names import INTERNAL_USER
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
@@ -28,6 +28,10 @@ ROLE: Final = "operator"
 
 class Forbidden(KittiwakeError):
     """The caller is known, but may not make this request."""
+
+
+class Unavailable(KittiwakeError):
+    """The request cannot be answered now, for a reason that any caller may learn."""
 
 
 @dataclass(slots=True)
@@ -128,6 +132,14 @@ class Access:
             raise AccessDenied("this user's role receives nothing, so the console has nothing to show")
         if self._site.config.web.login == "none" and not _is_operator(login.permission):
             raise AccessDenied(f"web.login is `none`, so the console needs the role {ROLE} with `receive: all`")
+
+
+def error_text(error: Exception, caller: Caller | None) -> str:
+    """Describe an error to a caller. Only operators learn the cluster's paths, addresses and processes."""
+    is_public = isinstance(error, Forbidden | Unavailable | FilterError | RefusedError | RejectedError)
+    if is_public or (caller is not None and caller.is_operator):
+        return str(error)
+    return "the broker cannot answer now; its operator can see why"
 
 
 def _is_operator(permission: Permission) -> bool:

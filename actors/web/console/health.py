@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 import msgspec
 
-from actors.web.console.access import Caller
+from actors.web.console.access import Caller, error_text
 from actors.web.console.requests import Body, Route
-from actors.web.console.watch import ClusterWatch, error_text
+from actors.web.console.watch import ClusterWatch
 from cluster.admin import Document
 from cluster.errors import KittiwakeError
 from cluster.health import faults_in, faults_of

@@ -14,6 +14,8 @@ import asyncio
 import contextlib
 import secrets
 import shlex
+import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from functools import partial
 from typing import Annotated, Final, Literal
@@ -24,14 +26,14 @@ from msgspec import Meta
 
 from actors.startup.run_files import running
 from actors.web.console import trying, why
-from actors.web.console.access import Access, Caller, Forbidden
+from actors.web.console.access import Access, Caller, Forbidden, Unavailable, error_text
 from actors.web.console.alarms import AlarmsScreen
 from actors.web.console.devices import DevicesScreen
 from actors.web.console.health import HealthScreen
 from actors.web.console.publications import SeenPublication, read_row
 from actors.web.console.requests import Body, Name, Route, body_of, require_operator
 from actors.web.console.sinks import SinksScreen
-from actors.web.console.watch import ClusterWatch, error_text
+from actors.web.console.watch import ClusterWatch
 from actors.web.guard import visitor_address
 from actors.web.sessions import AccessDenied
 from actors.web.site import Site
@@ -45,6 +47,10 @@ Offset = Annotated[int, Meta(ge=0, le=1 << 53)]
 RECIPIENTS_SHOWN: Final = 100
 LISTENERS_MAX = 16
 SAMPLE_KEPT_S = 3.0
+PENDING_MAX = 100
+"""Maximum number of a restricted user's requests that are in flight."""
+SLOW_S = 1.0
+"""The login is checked again before an answer that has taken this long is sent."""
 TOKEN_HEADER: Final = "X-Kittiwake-Token"
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
@@ -96,6 +102,7 @@ class _Console:
         self._access = Access(site)
         watch = self._watch = ClusterWatch(site)
         self._listeners = asyncio.Semaphore(LISTENERS_MAX)
+        self._pending: Counter[str] = Counter()
         self._devices, self._alarms = DevicesScreen(site, watch), AlarmsScreen(site, watch)
         self._routes = {
             "about": Route(self._about, for_all=True),
@@ -115,11 +122,14 @@ class _Console:
     async def running(self, _: web.Application) -> AsyncIterator[None]:
         tasks = [asyncio.create_task(part.run()) for part in (self._watch, self._devices, self._alarms)]
         yield
+        await self._watch.answers.close()  # first, because a pending answer could start work in a part
         for task in tasks:
             task.cancel()
+        await asyncio.wait(tasks)
+        await self._watch.answers.close()  # those that the parts have asked for meanwhile
         for task in tasks:
-            with contextlib.suppress(asyncio.CancelledError):
-                await task
+            if not task.cancelled():
+                task.result()
 
     async def page(self, request: web.Request) -> web.Response:
         return self._site.files.page(request, "cluster.html")
@@ -138,7 +148,7 @@ class _Console:
                 return await self._listen(request, caller)
             if name not in self._routes:
                 raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
-            return _json(await self._routes[name].serve(request, caller))
+            return _json(await self._serve(self._routes[name], request, caller))
         except AccessDenied as error:
             status = 403 if TOKEN_HEADER in request.headers else 401
             return _json({"error": str(error), "users": not (await self._access.gate()).is_open}, status)
@@ -148,6 +158,20 @@ class _Console:
             return _json({"error": str(error)}, 400)
         except (KittiwakeError, OSError) as error:
             return _json({"error": error_text(error, caller)}, _status_of(error))
+
+    async def _serve(self, route: Route, request: web.Request, caller: Caller) -> Document:
+        if self._pending[caller.name] >= PENDING_MAX and not caller.is_operator:
+            raise Unavailable(f"this user has {PENDING_MAX} requests in flight; try again in a few seconds")
+        begun_s, scope = time.monotonic(), caller.scope
+        self._pending[caller.name] += 1
+        try:
+            document = await route.serve(request, caller)
+        finally:
+            self._pending -= Counter([caller.name])
+        is_stale = not route.changes and time.monotonic() - begun_s >= SLOW_S
+        if is_stale and (await self._access.admit(_token(request))).scope != scope:
+            raise Forbidden("this user's permission has just changed; try again")
+        return document
 
     async def _about(self, caller: Caller, _: Body) -> Document:
         """Return the static settings that the console page needs.

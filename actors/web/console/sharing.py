@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Collection, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
 
-from actors.web.console.access import Caller
-from cluster.errors import KittiwakeError
+from actors.web.console.access import Caller, Unavailable
 
 IDLE_S = 60.0
 """How long a user's view stays open after its last request."""
 VIEWS_MAX = 200
+"""Beyond this many views, only operators get another one."""
 
 log = logging.getLogger("kittiwake.web")
 
@@ -33,6 +33,7 @@ class SharedAnswers:
 
     def __init__(self) -> None:
         self._answers: dict[Hashable, asyncio.Future[Any]] = {}
+        self._pending: set[asyncio.Future[Any]] = set()
 
     async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
         """Call `ask`, and cache its result under `key` for `keep_s` seconds. Concurrent callers share one call."""
@@ -42,6 +43,7 @@ class SharedAnswers:
                 self.discard(key)
 
         def expire_later(done: asyncio.Future[T]) -> None:
+            self._pending.discard(done)
             if not done.cancelled():
                 done.exception()  # retrieve the exception, or asyncio logs it if all callers have gone
             done.get_loop().call_later(keep_s, expire, done)
@@ -49,12 +51,19 @@ class SharedAnswers:
         if key not in self._answers:
             self._answers[key] = asyncio.ensure_future(ask())
             self._answers[key].add_done_callback(expire_later)
+            self._pending.add(self._answers[key])
         answer: T = await asyncio.shield(self._answers[key])
         return answer
 
     def discard(self, key: Hashable) -> None:
         """Discard an answer that a change has outdated."""
         self._answers.pop(key, None)
+
+    async def close(self) -> None:
+        """End the pending calls. They outlive the requests that began them, and may hold connections."""
+        while self._pending:
+            await _cancel(self._pending)
+            await asyncio.sleep(0)  # `gather` need not yield, and the callbacks must run
 
 
 @dataclass(slots=True)
@@ -76,15 +85,15 @@ class UserViews(Generic[V]):
         self._views: dict[Hashable, _OpenView[V]] = {}
 
     def of(self, caller: Caller) -> V:
-        """Return the caller's view, and open it if necessary. Raises KittiwakeError at the limit."""
+        """Return the caller's view, and open it if necessary. Raises Unavailable at the limit."""
         one = self._views.get(caller.scope)
         if one is not None and one.task.done():
             log.error("the console reopens a view of %r", caller.name, exc_info=one.task.exception())
             del self._views[caller.scope]
             one = None
         if one is None:
-            if len(self._views) >= VIEWS_MAX:
-                raise KittiwakeError("too many users have the console open; try again in a minute")
+            if len(self._views) >= VIEWS_MAX and not caller.is_operator:
+                raise Unavailable("too many users have the console open; try again in a minute")
             view = self._open_view(caller)
             one = self._views[caller.scope] = _OpenView(view, caller, asyncio.create_task(view.run()))
         one.caller.session, one.used_s = caller.session, time.monotonic()  # it reconnects with the newest secret
@@ -99,6 +108,10 @@ class UserViews(Generic[V]):
                     if time.monotonic() - one.used_s > IDLE_S:
                         self._views.pop(scope).task.cancel()
         finally:
-            for one in self._views.values():
-                one.task.cancel()
-            await asyncio.gather(*(one.task for one in self._views.values()), return_exceptions=True)
+            await _cancel([one.task for one in self._views.values()])
+
+
+async def _cancel(tasks: Collection[asyncio.Future[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

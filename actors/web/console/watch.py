@@ -11,34 +11,19 @@ from typing import Final
 from actors.commands.admin_client import open_admin
 from actors.edge.control import uplink_report
 from actors.links.health import link_flows, with_link_faults
-from actors.storage.database import StoreError
-from actors.web.console.access import Caller
 from actors.web.console.overview import FAILING, LoadSample, cluster_screen, sample_of, size_screen
 from actors.web.console.sharing import SharedAnswers
 from actors.web.site import Site
 from cluster.admin import Admin, Document
 from cluster.config.sinks import SESSION_PREFIX
-from cluster.errors import ConfigError, KittiwakeError
+from cluster.errors import KittiwakeError
 from cluster.health import Flow
-from cluster.output.errors import OutputError
 
 FRESH_S = 0.9
 """How long a coordinator response is cached. Each open console polls once a second."""
 SAMPLE_S = 5.0
 SAMPLES: Final = 720
 DECISIONS: Final = 100
-
-
-class NoStatus(KittiwakeError):
-    """The coordinator has not sent its status."""
-
-
-def error_text(error: Exception, caller: Caller | None) -> str:
-    """Describe an error to a caller. Only operators learn the cluster's paths, addresses and processes."""
-    is_internal = isinstance(error, OSError | NoStatus | StoreError | OutputError | ConfigError)
-    if is_internal and (caller is None or not caller.is_operator):
-        return "the broker cannot answer now; its operator can see why"
-    return str(error)
 
 
 class ClusterWatch:
@@ -63,10 +48,7 @@ class ClusterWatch:
             await asyncio.sleep(SAMPLE_S)
 
     async def status(self) -> Document:
-        try:
-            return await self.answers.get("status", lambda: self.admin().status(), FRESH_S)
-        except KittiwakeError as error:
-            raise NoStatus(str(error)) from error
+        return await self.answers.get("status", lambda: self.admin().status(), FRESH_S)
 
     async def links(self) -> list[Flow]:
         """Return the flows of the links, and of the uplink if the broker is a gateway."""

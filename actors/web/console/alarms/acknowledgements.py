@@ -23,10 +23,12 @@ import msgspec
 
 from actors.connecting import internal_client
 from actors.storage.ngsi_key import ngsi_key
+from actors.web.console.access import Unavailable
 from actors.web.console.sharing import SharedAnswers
+from cluster.client import Notification
 from cluster.conditions.definition import UNRESTRICTED, scope_of
 from cluster.config import Config
-from cluster.errors import KittiwakeError
+from cluster.turns import in_turns
 from cluster.wire.frames import Facts
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, fact_attributes
 
@@ -76,9 +78,9 @@ def visible(records: Records, activation: Activation, scope: str) -> Acknowledge
 class Acknowledgements:
     """Reads and writes the acknowledgements of all users. Methods raise KittiwakeError."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, answers: SharedAnswers) -> None:
         self._config = config
-        self._answers = SharedAnswers()
+        self._answers = answers
         self._writing = asyncio.Lock()  # a second connection with the same client id would end the first
         self._instance, self._sequence = FIRST_INSTANCE + secrets.randbits(61), 0
         self._key = b""
@@ -97,7 +99,7 @@ class Acknowledgements:
             new, records = Acknowledgement(activation, by, time.time(), scope_of(receives)), await self._load()
             outdated = [
                 place
-                for other, known in records.items()
+                async for other, known in in_turns(records.items())
                 if active is not None and other not in active
                 for place, one in known.items()
                 if new.at_s - one.at_s >= SETTLED_S
@@ -127,14 +129,21 @@ class Acknowledgements:
             ):
                 subscription = await client.subscribe(FILTER, policy="disconnect", initial="valid", wakes=False)
                 records: Records = {}
-                for one in await subscription.caught_up():
-                    record, signature = str(one.attributes.get("record")), str(one.attributes.get("signature"))
-                    is_signed = signature.isascii() and hmac.compare_digest(signature, await self._signature(record))
-                    if is_signed and one.publisher == ACKNOWLEDGER:
-                        found = msgspec.json.decode(record, type=Acknowledgement)
+                async for one in in_turns(await subscription.caught_up()):
+                    if found := await self._verified(one):
                         records.setdefault(found.activation, {})[one.instance, one.sequence] = found
                 return records
-        raise KittiwakeError("the cluster does not answer")
+        raise Unavailable("the cluster does not answer")
+
+    async def _verified(self, one: Notification) -> Acknowledgement | None:
+        try:
+            record, signature = str(one.attributes["record"]), str(one.attributes["signature"]).encode()
+        except (KeyError, TypeError, ValueError, OverflowError):
+            return None  # a forged publication need not even decode as a result
+        is_signed = hmac.compare_digest(signature, (await self._signature(record)).encode())
+        return (
+            msgspec.json.decode(record, type=Acknowledgement) if is_signed and one.publisher == ACKNOWLEDGER else None
+        )
 
     async def _signature(self, record: str) -> str:
         self._key = self._key or hmac.digest(await ngsi_key(self._config), WHAT.encode(), "sha256")

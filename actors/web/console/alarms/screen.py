@@ -18,19 +18,21 @@ import msgspec
 import yaml
 
 from actors.web.conditions import ConditionAlarms
-from actors.web.console.access import Caller, Forbidden
-from actors.web.console.alarms.acknowledgements import Acknowledgements, Activation, Records, visible
+from actors.web.console.access import Caller, Forbidden, Unavailable
+from actors.web.console.alarms.acknowledgements import Acknowledgement, Acknowledgements, Activation, Records, visible
 from actors.web.console.alarms.trial import KEY_CHARACTERS, Trial
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.sharing import UserViews
 from actors.web.console.watch import ClusterWatch
 from actors.web.portal.alarm_log import Result
 from actors.web.site import Site
-from cluster.admin import Document
+from cluster.admin import Admin, Document
+from cluster.client import Client
 from cluster.conditions.definition import read_definition, scope_of
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.folding.hints import subscription_hints
 from cluster.messages import Definition
+from cluster.turns import in_turns
 from cluster.users.names import prefix_of
 
 SHOWN: Final = 100
@@ -80,9 +82,10 @@ class AlarmsScreen:
         self._config = site.config
         self._watch = watch
         self._views = UserViews(lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None))
-        self._acknowledgements = Acknowledgements(site.config)
+        self._acknowledgements = Acknowledgements(site.config, watch.answers)
         self._trying: list[str] = []
         """The user of each running trial."""
+        self._hinting = asyncio.Lock()
         self._changes = 0
         """Part of the keys of cached answers, so that a change outdates those of all users."""
         self.routes = {
@@ -115,22 +118,29 @@ class AlarmsScreen:
         """List the unacknowledged alarms first, and among them the newest."""
         state, starts = await self._views.of(caller).active()
         if state == "unavailable" and not starts:
-            raise KittiwakeError("the cluster does not answer, so the alarms are unknown")
+            raise Unavailable("the cluster does not answer, so the alarms are unknown")
         note, scope = STATE_NOTES[state], scope_of(caller.permission.receives)
         records: Records = {}
         try:
             records = await self._acknowledgements.records() if starts else {}
         except KittiwakeError:
             note = note or "The acknowledgements cannot be read, so all alarms are shown as new."
-        alarms = [(one, visible(records, _activation(one), scope)) for one in starts]
-        found = [pair for pair in alarms if not search or search in f"{pair[0].condition} {pair[0].key}".casefold()]
+        active = unacknowledged = found = 0
+        first: list[tuple[bool, float, int, Result, Acknowledgement | None]] = []  # a heap
+        async for one in in_turns(list(starts)):
+            seen = visible(records, _activation(one), scope)
+            active, unacknowledged = active + 1, unacknowledged + (seen is None)
+            if search in f"{one.condition} {one.key}".casefold():
+                found += 1
+                push = heapq.heappush if len(first) < SHOWN else heapq.heappushpop
+                push(first, (seen is None, one.at_s, -found, one, seen))
         return {
-            "active": len(alarms),
-            "unacknowledged": sum(seen is None for _, seen in alarms),
-            "found": len(found),
+            "active": active,
+            "unacknowledged": unacknowledged,
+            "found": found,
             "alarms": [
                 _shown(one) | {"acknowledged": seen and {"by": seen.by, "at_s": seen.at_s}}
-                for one, seen in heapq.nlargest(SHOWN, found, key=lambda pair: (pair[1] is None, pair[0].at_s))
+                for *_, one, seen in sorted(first, reverse=True)
             ],
             "note": note,
         }
@@ -140,7 +150,7 @@ class AlarmsScreen:
             raise Forbidden("acknowledging an alarm needs a role with `define: own` or `define: all`")
         own = await self._active(caller)
         if own is None:
-            raise KittiwakeError("the active alarms are not known at the moment; try again")
+            raise Unavailable("the active alarms are not known at the moment; try again")
         if asked.activation not in own:  # another tenant's alarm gets the same answer
             raise RejectedError("this alarm is no longer active")
         everything = await self._active(replace(caller, session=None))
@@ -150,7 +160,7 @@ class AlarmsScreen:
 
     async def _active(self, caller: Caller) -> Collection[Activation] | None:
         state, starts = await self._views.of(caller).active()
-        return set(map(_activation, starts)) if state == "live" else None
+        return {_activation(one) async for one in in_turns(list(starts))} if state == "live" else None
 
     # Conditions --------------------------------------------------------------------------------------------------
 
@@ -179,7 +189,8 @@ class AlarmsScreen:
         one = self._definition(draft)
         entry = {"of": list(one.of), "filter": one.text} if one.of else one.text
         text = yaml.safe_dump({"conditions": {one.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf)
-        return {"hints": subscription_hints(draft.text), "yaml": text}
+        async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
+            return {"hints": await asyncio.to_thread(subscription_hints, draft.text), "yaml": text}
 
     async def _try(self, caller: Caller, draft: _Tried) -> Document:
         permission = caller.permission
@@ -187,7 +198,7 @@ class AlarmsScreen:
         trial = Trial(self._definition(draft), min(draft.period_s, permission.past_us / 1e6))
         has_one = not caller.is_operator and permission.user in self._trying
         if has_one or len(self._trying) >= TRIALS_MAX + caller.is_operator:
-            raise KittiwakeError("other trials are running; try again in a few seconds")
+            raise Unavailable("other trials are running; try again in a few seconds")
         self._trying.append(permission.user)
         try:
             return await trial.run(caller.connect())
@@ -196,22 +207,17 @@ class AlarmsScreen:
 
     async def _save(self, caller: Caller, draft: _Saved) -> Document:
         self._definition(draft)  # the coordinator's refusal would lack the position of the error
-        async with self._changing():
-            if caller.session is None:
-                await self._watch.admin().define(draft.name, draft.text, of=draft.of, replace=draft.replace)
-            else:
-                async with caller.connect() as client:
-                    await client.define(draft.name, draft.text, of=draft.of, replace=draft.replace)
+        async with self._changing(), self._definer(caller) as definer:
+            await definer.define(draft.name, draft.text, of=draft.of, replace=draft.replace)
         return {}
 
     async def _remove(self, caller: Caller, asked: _Named) -> Document:
-        async with self._changing():
-            if caller.session is None:
-                await self._watch.admin().undefine(asked.name)
-            else:
-                async with caller.connect() as client:
-                    await client.undefine(asked.name)
+        async with self._changing(), self._definer(caller) as definer:
+            await definer.undefine(asked.name)
         return {}
+
+    def _definer(self, caller: Caller) -> contextlib.AbstractAsyncContextManager[Admin | Client]:
+        return contextlib.nullcontext(self._watch.admin()) if caller.session is None else caller.connect()
 
     @contextlib.asynccontextmanager
     async def _changing(self) -> AsyncIterator[None]:
@@ -229,7 +235,7 @@ async def _answering(consequence: str = "") -> AsyncIterator[None]:
         async with asyncio.timeout(ANSWER_S):
             yield
     except TimeoutError as error:
-        raise KittiwakeError(f"the cluster has not answered within {ANSWER_S:g} s{consequence}") from error
+        raise Unavailable(f"the cluster has not answered within {ANSWER_S:g} s{consequence}") from error
 
 
 def _activation(start: Result) -> Activation:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 import time
 
 from actors.connecting import internal_client
@@ -52,7 +53,7 @@ class Gateways:
                 await asyncio.sleep(POLL_S)
 
     async def _follow(self) -> None:
-        async with internal_client(self._config, "console") as client:
+        async with internal_client(self._config, f"console-{secrets.token_hex(4)}") as client:
             sources = client.sources("exists edge")
             try:
                 while True:

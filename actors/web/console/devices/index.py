@@ -117,7 +117,7 @@ class Device(msgspec.Struct, array_like=True):
             self.values = dict(sorted(self.values.items(), key=lambda entry: -entry[1][1])[:VALUES_MAX])
             self.has_more_values = True
         if one.seen_s >= self.seen_s:
-            content = take_content({CONTENT: one.content})
+            content = take_content(one.attributes | {CONTENT: one.content})  # a long one continues in other attributes
             self.payload = None if content is None else content.payload[:KEPT_BYTES]
             self.payload_bytes = 0 if content is None else len(content.payload)
             self.seen_s, self.publisher, self.is_forwarded = one.seen_s, one.publisher, _is_forwarded(one)

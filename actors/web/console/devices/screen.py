@@ -12,7 +12,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
-from actors.web.console.access import Caller, Forbidden
+from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.devices.charts import DeviceChart, is_measured
 from actors.web.console.devices.directory import PATIENCE_S, Directory, folder_of, kept_since_s
 from actors.web.console.devices.gateways import Gateways
@@ -110,7 +110,7 @@ class DevicesScreen:
         permission = EVERYTHING_ALLOWED if caller.permission.unrestricted_receive else caller.permission
         if permission.receives not in self._directories:
             if len(self._directories) >= DIRECTORIES_MAX:
-                raise KittiwakeError("too many users have the list of devices open; try again in a minute")
+                raise Unavailable("too many users have the list of devices open; try again in a minute")
             self._directories[permission.receives] = Directory(self._config, permission, self._writer)
         directory = self._directories[permission.receives]
         await directory.refresh()
@@ -263,7 +263,7 @@ class DevicesScreen:
         if not device.topic:
             raise RejectedError("this device publishes attributes without a topic, and has no payload")
         if self._listeners[caller.name] >= LISTENERS_PER_USER or self._listeners.total() >= LISTENERS_MAX:
-            raise KittiwakeError("too many pages wait for a message; try again in half a minute")
+            raise Unavailable("too many pages wait for a message; try again in half a minute")
         wanted = all_of([comparison(name, "==", value) for name, value in identity.items() if value is not None])
         self._listeners[caller.name] += 1
         try:
