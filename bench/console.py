@@ -22,7 +22,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import aiohttp
 import numpy as np
@@ -82,7 +82,8 @@ def readings(devices: int) -> Iterator[dict[str, Any]]:
 
 async def fleet(url: str, devices: int, stored: int, pipe: Any) -> None:
     """Publish and receive the readings. Answer each True on the pipe with the latencies since the last one."""
-    source, latencies_s, published = readings(devices), [], 0
+    source, published = readings(devices), 0
+    latencies_s: list[float] = []
     async with connect(url) as publisher, connect(url) as subscriber:
         await publisher.publish_many(itertools.islice(source, devices * stored))
         stream = await subscriber.subscribe("exists sent_s")
@@ -97,7 +98,7 @@ async def fleet(url: str, devices: int, stored: int, pipe: Any) -> None:
 
         async def receive() -> None:
             while taken := await stream.take():
-                latencies_s.extend(time.monotonic() - one.attributes["sent_s"] for one in taken)
+                latencies_s.extend(time.monotonic() - cast(float, one.attributes["sent_s"]) for one in taken)
 
         async with asyncio.TaskGroup() as group:
             tasks, reported = [group.create_task(publish()), group.create_task(receive())], 0
