@@ -25,4 +25,25 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     interest/          announced sources, and whether any subscription wants them
     migration/         moves clients and their state to other connection points when this one leaves
     inspection/        read-only queries for operators and metrics
+
+Parts do not register themselves. A new part is constructed in `parts.py`, and called from each hook that it needs:
+
+    to react to                          add a call to
+    ----------------------------------   -------------------------------------------------------------------------
+    a client's frame                     `ClientRequests._request`, and `must_wait` if the frame can be deferred
+    a slice or the coordinator           `PeerMessages.take`
+    another connection point             `PeerMessages._relayed`
+    an event from the shell              `ConnectionPoint.handle`
+    the end of a round                   `ConnectionPoint._end_round`, before the flush that sends the part's output
+    time                                 `ConnectionPoint._tick`, and `needs_ticks` if the idle tick rate is too slow
+    a login                              `Login.open`
+    a closed connection                  `ConnectionPoint._gone`
+    the end of a durable session         `DurableSessions.discard`
+    a restart with state on disk         the case `JournalRestored` in `ConnectionPoint.handle`
+    the permission to serve clients      the case `Serve` in `PeerMessages.take`
+    a view change                        `ViewChanges._view_changed`
+    the start and end of a recovery      `ViewChanges.recover` and `resume`
+    the departure of this process        `ClientDeparture._advance`, if the part's state must move first
+    a reloaded configuration             `Reloading.apply`
+    a request for metrics                `ConnectionPoint.gauges`; counters are declared in `state/counters.py`
 """

@@ -199,7 +199,9 @@ class ConnectionPoint:
                 parts.journal.waits_for = cause
             case JournalRestored(memory, now_us):
                 self._clock.time_us = now_us
+                # The sessions come first, because the next four calls look them up.
                 parts.durable_sessions.restore(memory)
+                # A replay's position is stored among the rule's records, and is removed before the rule reads them.
                 parts.replays.restore(memory)
                 parts.fold_resumption.restore(memory)
                 parts.session_sender.restore()
@@ -244,10 +246,13 @@ class ConnectionPoint:
 
     def _end_round(self, *, is_rested: bool = True) -> None:
         parts = self.parts
+        # Each flush below follows the steps that produce its work. In another order, the work would wait for the next
+        # round.
         if parts.changes.replay is not None:
             parts.changes.send_again()
         parts.changes.remove_left()
         parts.receive_permissions.step()
+        # A takeover waits for the older connection's will, which stops being pending here.
         if parts.detached_publishers.in_flight:
             parts.detached_publishers.end_acknowledged()
         parts.takeovers.step()
@@ -255,21 +260,26 @@ class ConnectionPoint:
         self._turns.next_round()
         if parts.connections.events.queued and self._may_publish_events():
             parts.connections.events.flush(self._membership.slot, parts.detached_publishers.report_clients)
+        # To the access points: this includes what conditions, queued frames and client events have just published.
         parts.forwarder.end_round()
         parts.session_receiver.step()
+        # To the clients: `find` adds sessions to `table.touched`, the replays read that table, and `flush` empties it.
         parts.initial_delivery.find()
         parts.replays.step(is_rested=is_rested)
         parts.notification_writer.flush()
         parts.contexts.step()
         if parts.interest.is_busy:
             parts.interest.step()
+        # This follows the flush, which disconnects the clients that have moved and may thus end the last session.
         parts.client_departure.step()
+        # To the disk: the batch closes after all steps that write, so that they share one sync.
         if parts.payloads.sparkplug.changes:
             for key, record in parts.payloads.sparkplug.take_changes():
                 parts.journal.write(SaveBirth(key, record))
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)
+        # To the exit points: flushing the clients' queues has released the acknowledgements that waited for space.
         parts.run_tokens.flush()
         self._client_names.flush(self._out)
         if parts.validity.busy:
@@ -311,6 +321,7 @@ class ConnectionPoint:
             # A migration needs the state until its end, to find the notifications that both sides have queued.
             if not self._membership.recovering and not parts.session_sender.underway:
                 parts.resident_sessions.expire_marks(now_ms)
+        # The parts below compare their deadlines with this clock, so it must advance before they run.
         self._clock.now_ms = now_ms
         parts.channel.tick()
         parts.validity.tick(now_ms)
@@ -325,6 +336,7 @@ class ConnectionPoint:
         parts.client_departure.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
+        # These two calls only mark what is due. The end of the round sends it.
         parts.run_tokens.hurry()
         parts.notification_writer.tick()
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
@@ -345,6 +357,7 @@ class ConnectionPoint:
     def _gone(self, connection: Connection) -> None:
         """Clean up after a closed connection. Its session ends too, unless the session is durable."""
         parts = self.parts
+        # The will is handled like a frame from the client, so the connection must still have its session.
         self._publish_will(connection)
         self._turns.remove(connection.number)
         parts.filter_parsing.forget(connection.number)
@@ -358,10 +371,12 @@ class ConnectionPoint:
         if session.durable is None:
             self._table.sessions.pop(number, None)
             self._client_names.end(session.key)
+        # Only a durable session may be flushed without a connection, and `detach` marks it again.
         self._table.touched.pop(number, None)
         if self._table.by_client_id.get(session.client_id) is session:
             del self._table.by_client_id[session.client_id]
         parts.sessions.count()
+        # Both `disconnected` calls read the session's publishing state, so they must precede `detach`, which resets it.
         parts.publication_intake.disconnected(session)
         if connection.is_mqtt:
             has_will = parts.detached_publishers.has_pending(session.client_id)
@@ -375,6 +390,7 @@ class ConnectionPoint:
             session.subscriptions.held.charge_to(None)
             parts.replays.forget(session)
             parts.folds.forget(session)
+        # The report waits for the client's pending wills, so it must follow `detach`, which may publish one.
         parts.takeovers.report_closed(session)
         parts.client_departure.schedule_check()
 

@@ -198,6 +198,7 @@ class PeerMessages:
                 self._membership.lineage = message.lineage
                 parts.client_departure.stay()
                 parts.login.stops = False
+                # The restored sessions get their subscriptions and permissions before the last two calls admit clients.
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
                 parts.validity.stay()

@@ -282,10 +282,13 @@ class Connections:
         self.traces.tick()
         while self._removed:
             self._removed.pop().endpoint = ClosedEndpoint()
+        # An idle MQTT connection is skipped by the sweep, but must be checked once its session blocks publishers.
         while self._table.holding:
             self._sweep.wake(self._table.holding.pop())
         for connection in self._sweep.batch(now_ms - former_ms):
             ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else heartbeat_ms
+            # The sweep does not visit a connection in every tick, so a ping is due if an interval has begun since the
+            # last visit.
             pings = now_ms // ping_ms != connection.checked_ms // ping_ms
             connection.checked_ms = now_ms
             session = connection.session
@@ -293,6 +296,7 @@ class Connections:
             bye = None
             if connection.ends_ms is not None and now_ms >= connection.ends_ms:
                 bye = Bye("expired", "the login has ended, as its token said")
+            # A client with a full write buffer is not read, so it is timed by how long the buffer stays full.
             elif connection.full_ms is not None:
                 if now_ms - connection.full_ms > self.silence_ms:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
@@ -306,6 +310,8 @@ class Connections:
                 session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms
             ):
                 bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
+            # The timer starts at the first check that finds publishers blocked. It is reset when the client consumes
+            # something.
             elif session is not None and session.holds:
                 if session.stalled_ms is None:
                     session.stalled_ms = now_ms

@@ -100,6 +100,8 @@ class NotificationIntake:
             if session.subscriptions.replays:
                 self._replays.collect(session, chunk, message.written)
             if duplicates or session.durable is not None or session.subscriptions.shared_any:
+                # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
+                # duplicate at once would unblock the publisher too early.
                 chunk, waiting = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
                 if waiting and not session.is_within_limit:
                     self._tokens.hold_until_admitted(
@@ -109,6 +111,7 @@ class NotificationIntake:
             if session.folds and len(chunk):
                 chunk, results = self._folds.take(session, chunk)
                 if results is not None:
+                    # A durable session gets only what is on disk, so its subscriber now waits for this batch.
                     can_wait &= session.durable is None
                     self._enqueue(session, results, exit_point, message, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
