@@ -59,7 +59,7 @@ async def test_a_replaced_secret_ends_its_connections():
         with pytest.raises(ConnectionLostError, match="secret of this login has been replaced"):
             await stream.take(1)
         await renewing.publish({"n": 1})
-        await asyncio.gather(fixed.close(), renewing.close())
+        await asyncio.gather(fixed.close(), renewing.close(), Device.close_all())
 
 
 @conversation
