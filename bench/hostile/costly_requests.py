@@ -33,7 +33,22 @@ ROLES = {
 }
 """Each user has the role of the same name, and its name as its secret."""
 PAGES = ("", "login", "cluster", "about", "live", "alarms", "conditions", "coverage", "history", "history.csv", "track")
-CONSOLE = ("login", "about", "status", "overview", "size", "clients", "payloads", "try", "find", "why", "listen")
+CONSOLE: tuple[str, ...] = (
+    "login",
+    "about",
+    "status",
+    "overview",
+    "size",
+    "clients",
+    "payloads",
+    "try",
+    "find",
+    "why",
+    "listen",
+)
+CONSOLE += ("health", "sinks", "sink-test", "sink-resend", "devices", "device", "device-chart", "device-message")
+CONSOLE += ("alarms", "alarm-acknowledge", "conditions", "condition-remove")
+DRAFTS = ("condition-check", "condition-trial", "condition-save")
 _UPGRADE = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"} | {
     "Sec-WebSocket-Key": "MDEyMzQ1Njc4OWFiY2RlZg=="
 }
@@ -109,7 +124,7 @@ def _any_route(port: str, routes: list[str], size: int, headers: dict[str, str])
 def web_cases(size: int, key: str) -> Iterator[Case]:
     routes = [f"{one.method} {one.path}" for one in api.ROUTES] + [f"GET /{page}" for page in PAGES]
     routes += ["POST /login", "DELETE /login", "GET /v1/openapi.json", "GET /0123456789ab/{name}"]
-    routes += [f"POST /cluster/{name}" for name in CONSOLE]
+    routes += [f"POST /cluster/{name}" for name in CONSOLE + DRAFTS]
     console = {"X-Kittiwake-Token": key}
     yield from _any_route("web", routes, size, console)
     keyed, row = "?valid_for=1s&key=", _json({f"{n:x}": 1 for n in range(250)})
@@ -135,6 +150,9 @@ def web_cases(size: int, key: str) -> Iterator[Case]:
             yield Case("web", route, f"filter {number}", [http(f"{route}?filter={quote(text)[:8000]}")])
         route = "POST /cluster/try"
         yield Case("web", route, f"filter {number}", [http(route, _json({"text": text}), console)])
+        draft = _json({"name": f"c{number}", "text": f"{text} then when a > 1 per b"})
+        for route in (f"POST /cluster/{name}" for name in DRAFTS):
+            yield Case("web", route, f"filter {number}", [http(route, draft, console)])
     # Refusals throttle their user for over a minute, and a throttled user's later requests would seem cheap.
     refused = http("POST /v1/publish", _repeated(b'{"secret":1}', size // 10), user="eva")
     yield Case("web", "POST /v1/publish", "refused", [refused])
