@@ -56,6 +56,8 @@ class Directory:
         """The time up to which the index has every reading. A late index must not make devices look silent."""
         self.is_filling = True
         self.failure = ""
+        self.version = 0
+        """Grows when rows have been added, so that a cached answer can be kept until then."""
         self.used_s = time.monotonic()
         self._config, self._writer = config, writer
         terms = msgspec.json.encode([FORMAT, permission.receives, config.web.readings.station])
@@ -102,7 +104,8 @@ class Directory:
         try:
             has_more = True
             while has_more:
-                self.clock_s, has_more = await self.write(self._step)
+                self.clock_s, has_added, has_more = await self.write(self._step)
+                self.version += has_added
                 self.is_filling, self.failure = has_more, ""
         except (KittiwakeError, OSError) as error:
             if self.failure != str(error):
@@ -110,13 +113,13 @@ class Directory:
             self.failure = str(error)
         self._updated_s = time.monotonic()
 
-    def _step(self, index: DeviceIndex) -> tuple[float, bool]:
-        """Index the next rows of each exit point's log. Return the new clock, and whether more rows remain."""
+    def _step(self, index: DeviceIndex) -> tuple[float, bool, bool]:
+        """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""
         config, oldest_s = self._config, kept_since_s(self._config)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
         if (output := open_output(config, lag_s / 2)) is None:
-            return clock_s, False
+            return clock_s, False, False
         from actors.web.console.devices import scanning
 
         for slot, there in output.slots().items():
@@ -132,4 +135,4 @@ class Directory:
             index.trim(oldest_s)
             if rest := output.segments(slot, offsets.stop):
                 clock_s, has_more = min(clock_s, *(one.time_first_us / 1e6 for one in rest)), True
-        return clock_s, has_more
+        return clock_s, index.positions() != positions, has_more

@@ -31,6 +31,8 @@ from cluster.users.permission import EVERYTHING_ALLOWED
 
 KEPT_S = 0.9
 """How long an answer is shared among the pages that ask the same."""
+UNCHANGED_TIMES: Final = 6
+"""Answers from an unchanged index are kept this many times as long. They still expire, because devices fall silent."""
 IDLE_S = 60.0
 """Interval for updating the operators' index while nobody looks, and for closing what is no longer used."""
 DIRECTORIES_MAX = 200
@@ -118,10 +120,11 @@ class DevicesScreen:
 
     async def _shared(self, caller: Caller, key: object, query: Callable[[DeviceIndex, Search], Document]) -> Document:
         """Run a query on the caller's index, and add the `note` that says in which way its answer is incomplete."""
-        directory = await self._directory(caller)
+        directory, past_s = await self._directory(caller), _past_s(caller)
+        state = self._note(directory, caller)
 
         async def ask() -> Document:
-            search, note = Search(time.time() - _past_s(caller), directory.clock_s), self._note(directory, caller)
+            search, note = Search(time.time() - past_s, directory.clock_s), state
             document, full = await directory.read(lambda index: (query(index, search), index.full_tables()))
             for table in full:
                 if table != "gateway" or caller.is_operator:
@@ -130,7 +133,8 @@ class DevicesScreen:
                     )
             return document | {"note": note.strip()}
 
-        return await self._watch.answers.get((directory, _past_s(caller), caller.is_operator, key), ask, KEPT_S)
+        asked = directory, directory.version, state, past_s, caller.is_operator, key
+        return await self._watch.answers.get(asked, ask, UNCHANGED_TIMES * KEPT_S)
 
     def _note(self, directory: Directory, caller: Caller) -> str:
         if self._config.output.path is None:
