@@ -4,6 +4,74 @@ async with connect("kittiwake://127.0.0.1:7400", client_id="lab") as client: ...
 parse("no2 > 40").matches({"no2": 45.0})                                               see cluster.language
 
 The exported names are imported lazily, so a program that only parses filters does not load the client.
+
+The four layers, in the order in which a publication passes them. Each is a state machine that `actors/` runs:
+
+    connection_point/  holds the clients' connections, sessions and queues
+    access_point       routes publications and subscription changes to the matchers
+    matcher/           holds a share of the subscriptions, and finds those that match a publication
+    exit_point/        merges the results, and returns them to the connection points once and in order
+
+What makes the layers a cluster:
+
+    coordinator/       decides the membership, scales the cluster and replaces dead processes
+    view/              the agreed list of slices, and the subscriptions that each matcher owns
+    role               what every slice does as a member: joining, heartbeats, reports and leaving
+    fence              stops a connection point that is cut off
+    messages/          the messages between slices, and the events and instructions of the state machines
+    wire/              client frames, encodings and lanes
+
+What a subscription can ask for:
+
+    language/          filters: their syntax, normal form and evaluation
+    index/             the matching index
+    folding/           stateful rules, such as alarms and aggregates
+    conditions/        named rules that the cluster runs itself
+    interest/          announced sources, and whether any subscription wants them
+    past               the clauses that ask for stored publications, such as `since`
+
+How readings enter and leave:
+
+    mqtt/              MQTT packets, and their translation to client frames
+    payloads/          converts a topic and payload to attributes
+    reading_time       decides when a reading was taken
+    ngsi/              the data model of FIWARE NGSI-v2
+    uplink/            forwards readings to another broker through an outbox on disk
+    links/             forwards readings between clusters, or to and from an MQTT broker
+    failure_policy     decides whether a failed delivery is the item's fault or the destination's
+
+Operating a cluster:
+
+    config/            the settings
+    users/             authentication and permissions
+    quota              each user's share of a common pool
+    metrics/           the metrics
+    health             decides whether the system is healthy
+    pipeline_status    the status of the Spark pipeline
+    verdict            what happened to a publication, for `kittiwake why`
+    admin              scales and inspects a running cluster from Python
+
+Libraries that may use sockets, files or an event loop:
+
+    client/            the Python SDK
+    sdk/               its public names, installed as `kittiwake`
+    readings/          readers of input files, and generated sample data
+    output/            the matched output, a durable log of publications
+    spark/             reads and analyses that log with Apache Spark
+    testing/           a whole cluster in one process
+    files              replaces local files atomically
+
+Helpers:
+
+    errors             the exceptions for expected failures
+    clock              a wall clock that ignores temporary jumps
+    duration           parses durations
+    timestamps         parses and formats timestamps
+    quantities         formats sizes and durations
+    timeouts           a timeout that also works in a cancelled task
+    turns              splits long work on an event loop into turns
+    loopback           recognises loopback and wildcard addresses
+    yaml_lines         parses YAML, and records line numbers
 """
 
 from __future__ import annotations
