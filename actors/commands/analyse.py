@@ -254,6 +254,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
         options = JobOptions(columns=columns_of(given), watermark_s=watermark, **chosen).check()
         folder, memory = folder_of(given.pop("folder")), given.pop("memory")
         source = input_of(given, rows if streaming else None)
+        # This precedes Spark's slow start, so that a missing or damaged log is reported at once.
         there = seal_input(source)
         assert not given, f"unused options: {sorted(given)}"
         if streaming and "failOnDataLoss" in source.options and (missed := running.overtaken(source, name, folder)):
@@ -261,6 +262,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
         if endless and name in SUPERSEDED:
             click.echo(f"{name}: {SUPERSEDED[name]}", err=True)
         show = _Line(name)
+        # A small input gets cheaper Spark settings. A stream's size is not known in advance.
         few = None if streaming else there
         with _signals() as stopped, spark_session(f"kittiwake analyse {name}", memory, few) as spark, show:
             if streaming:
@@ -287,6 +289,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
             click.echo(f"{name}: {note}", err=True)
         if streaming:
             click.echo(f"{name}: {show.last}" if show.last else f"{name}: nothing new", err=True)
+            # A signal is the normal end of --follow, but leaves --until-caught-up incomplete.
             if stopped() and not endless:
                 raise Interrupted(stopped.number)
         else:

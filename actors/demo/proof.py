@@ -195,6 +195,8 @@ async def demo(
             if stay and right and page is not None:
                 published = readings.report.published if limit is None else min(limit, readings.report.published)
                 page.announce(delivered=published, matchers=growth.matchers)
+                # The replay continues after the published readings, unless they were all of `data`. It then starts
+                # again.
                 skip = 0 if data is not None and limit is None else published
                 with suppress(asyncio.CancelledError):  # Ctrl-C is the normal way to end this part
                     grows = growth.matchers == config.layers.matchers

@@ -127,6 +127,8 @@ def affordable(
     for layer, target in targets.items():
         size, before = reached[layer], headroom
         ladder = Ladder(sizes[layer], grids if layer == MATCHER else ())
+        # A layer grows one allowed size at a time, together with the slices that its ratios require. Wherever a limit
+        # stops the growth, those slices have been added too.
         while reached[layer] < target:
             by = ladder.up(reached[layer] + 1) - reached[layer]
             steps = {layer: by} | _with(layer, by, reached, targets, floors)
@@ -142,14 +144,18 @@ def affordable(
             headroom = None if headroom is None else headroom - count
             for one, more in steps.items():
                 reached[one] += more
+        # Shrinking uses the disruption budget too. It adds no headroom for the other layers of this resize.
         if target < size:
             least = max(target, ladder.up(size - moving))
+            # As for growth, one grid step is allowed even if it exceeds the whole budget.
             if least == size and moving == disruption.max_replicas_moving:
                 least = ladder.down(size - 1)
             if least > target:
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
             moving = max(0, moving - (size - least))
             reached[layer] = least
+    # A layer must not shrink below its ratio to another layer, whose own shrinking may have been cut above. This only
+    # takes back a reduction, and never adds a slice.
     for floor in floors:
         least = min(floor.least(reached), sizes[floor.layer])
         if reached[floor.layer] < least:

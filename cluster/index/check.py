@@ -251,6 +251,7 @@ class _Checker:
             bounds = [(float("inf"), float("-inf"))] * columns
             mask = self._get(block + B_RESIDUE) % (1 << 64)
             self._residues += (mask & ((1 << count) - 1)).bit_count()
+            # The columns of bounds follow the entries and, in a leaf of the largest size, the quantised codes.
             start = block + B_ITEMS + 8 * capacity
             if capacity == 64:
                 start += CODES_BYTES * columns
@@ -275,6 +276,7 @@ class _Checker:
             conjunctions += inner
             below.append(bounds)
             for column in range(columns):
+                # After the children, each column has an array of their minimums and then one of their maximums.
                 where = block + B_ITEMS + 8 * capacity * (1 + 2 * column) + 8 * place
                 stated = (self._double(where), self._double(where + 8 * capacity))
                 assert stated == bounds[column], f"bounds {stated} of a child that has {bounds[column]}"

@@ -83,10 +83,13 @@ class SourceDirectory:
             wanted = _form_of(request.filter)
         except FilterError as error:
             return Refused(request.request, error.code, error.reason, error.position, error.limit), PAGE_US
+        # Versions belong to one process, and a new permission can reveal or hide sources that have not changed. So a
+        # cursor is valid only for the same process and permission, and while the log has every removal after it.
         view = f"{self._process}/{zlib.crc32(encode_normal(permitted)):x}"
         seen, removals_seen = request.versions
         restarts = request.view != view or not self._forgotten <= removals_seen <= self._version
         if restarts:
+            # The client starts with an empty copy, so it needs all sources, but none of the removals so far.
             seen, removals_seen = 0, self._version
         sources: list[ListedSource] = []
         gone: list[int] = []
@@ -97,6 +100,7 @@ class SourceDirectory:
             seen, id = self._log[index]
             version, entry = self._latest[id]
             cost_us += 1
+            # The source has changed again, and is handled at its later place in the log.
             if version != seen:
                 continue
             if entry is not None:
@@ -106,11 +110,14 @@ class SourceDirectory:
                     sources.append(entry.listed)
                     size += len(entry.listed.form) + len(entry.listed.details) + len(entry.listed.publisher)
                     continue
+            # The source was removed, or this client may not list its new form. The connection point does not know
+            # whether the client has the old one, so it reports the id in either case.
             if seen > removals_seen:
                 gone.append(id)
         else:
             seen = self._version
         cost_us += REQUEST_US + len(request.filter) + len(permitted) + TEST_US * (Work.merges - merges)
+        # The second version stays ahead of the first while a restarted listing is still reading the older changes.
         versions = seen, max(seen, removals_seen)
         return SourcesListed(request.request, view, versions, restarts, seen < self._version, sources, gone), cost_us
 

@@ -66,6 +66,7 @@ def evaluate(tree: Tree, attributes: Mapping[str, object]) -> bool | None:
         return tree.low <= ranged <= tree.high  # type: ignore[operator]
     if isinstance(tree, Membership):
         member = attributes.get(tree.attribute, _NOTHING)
+        # In Python, True equals 1, so only the values of the attribute's own type are compared.
         same_kind = [value for value in tree.values if kind_of(value) == kind_of(member)]
         return member in same_kind if same_kind else None
     if isinstance(tree, StringMatch):

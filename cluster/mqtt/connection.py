@@ -435,6 +435,8 @@ class MqttConnection:
         if self.link.is_over:
             return
         self._direct = None
+        # While a resumed session's subscriptions are being parsed, the client has no CONNACK yet, and its notifications
+        # cannot be translated. `_see_welcomed` handles the deferred frames afterwards.
         if self._deferred is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
             self._deferred.append(frame)
         elif type(frame) is Notify:  # hot, and a failing `isinstance` is slow for frames
@@ -444,6 +446,7 @@ class MqttConnection:
         elif type(frame) is NotifyValid:
             self._delivering.notify_valid(frame)
         elif type(frame) is Done:
+            # The frame does not show which part made the request, so it is offered to each.
             self._publishing.done(frame.request, has_deleted=frame.has_deleted)
             self._subscribing.done(frame.request, frame.warning)
             self._exchanges.stored(frame.request)
@@ -467,6 +470,7 @@ class MqttConnection:
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
         elif isinstance(frame, Welcome):
+            # A resumed session's subscriptions follow in Held frames, and CONNACK waits for the last of them.
             self._welcomed, self._listed = frame, frame.listed
             self._see_welcomed()
         elif isinstance(frame, Held):

@@ -130,6 +130,7 @@ def _connect(body: bytes) -> ConnectPacket:
         if version < 5:
             raise
         raise ViolationError(Reason.CLIENT_IDENTIFIER_NOT_VALID, f"client identifier: {error.text}") from None
+    # MQTT 3.1 always needs an identifier, and 3.1.1 needs one unless the session is clean (flag 0x02).
     if not client_id and version < 5 and (version == 3 or not flags & 0x02):
         text = "a client without an identifier has no session to keep"
         raise ViolationError(Reason.CLIENT_IDENTIFIER_NOT_VALID, text)  # 3.1.1 [3.1.3-8]

@@ -56,6 +56,7 @@ def encode(packet: Packet, version: int) -> bytes:
     if isinstance(packet, PingrespPacket):
         return b"\xd0\0"
     if isinstance(packet, SubackPacket):
+        # Before MQTT 5, SUBACK has a single failure code, 0x80. The granted QoS levels are below it.
         reasons = (
             packet.reasons if version == 5 else [min(reason, Reason.UNSPECIFIED_ERROR) for reason in packet.reasons]
         )

@@ -129,8 +129,12 @@ class Dating:
     def learn(self, offset_us: int | None, error_us: int) -> None:
         """Set the current boot's offset from a broker's clock. With None, the machine's own clock counts."""
         boot = self._boot
+        # The machine's own clock counts as right unless the measurement contradicts it, so that a correct clock keeps
+        # its exact times. The negative error cancels the tolerance below, so the own offset replaces an earlier
+        # estimate however close that is.
         if offset_us is None or abs(offset_us - boot.own_offset_us) <= error_us + STEP_US:
             offset_us, error_us = boot.own_offset_us, -STEP_US
+        # This runs repeatedly while connected. A measurement that agrees with the stored offset changes nothing.
         if boot.offset_us is None or abs(offset_us - boot.offset_us) > error_us + STEP_US:
             boot.offset_us = offset_us
             self.is_changed = True
@@ -145,15 +149,20 @@ class Dating:
         """Date the boots without contact that precede the current one, which started at `start_us`."""
         unknown: list[Boot] = []
         earliest = None
+        # Go back to the last boot that has a date. The unknown boots cannot have started before it was last seen.
         for boot in list(self.times.boots.values())[-2::-1]:
             if boot.offset_us is not None:
                 earliest = boot.offset_us + boot.uptime_us
                 break
             unknown.insert(0, boot)
+        # The latest possible start of the first one leaves just enough time for all of them to run without a gap.
         latest = start_us - sum(boot.uptime_us for boot in unknown)
+        # `floor` keeps the chosen times in order, whereas `earliest` ignores those choices and bounds the error.
         floor = None if earliest is None else min(earliest, latest)
         for boot in unknown:
             offset = boot.own_offset_us
+            # If the machine's own time is impossible, the middle of the range has the smallest worst-case error.
+            # Without an earlier boot there is no range, so the boot is placed as late as possible.
             if not (PLAUSIBLE_US if floor is None else floor) <= offset <= latest:
                 offset = latest if floor is None else (floor + latest) // 2
             boot.offset_us = offset

@@ -106,6 +106,8 @@ class PublishingRights:
             raise NotPermittedError(f"malformed: {error}") from error
         if is_mqtt and is_split(publication):
             return self._bound_split(values, payloads)
+        # The map is encoded again only if a name must go or may be repeated. If the role sets values, the steps below
+        # deal with repeated names.
         if not self.reserved.isdisjoint(values):
             self._remove_reserved(values, payloads)
             publication = _encode({name: one for name, one in _decode_raw(publication).items() if name in values})
@@ -114,6 +116,8 @@ class PublishingRights:
         if self.is_unrestricted:
             return publication
         has_content = CONTENT in values
+        # The attributes of an MQTT message were derived from its payload by a broker: this one, or that of a role with
+        # `carry`. Any other client supplies the attributes and the payload separately.
         is_derived = is_mqtt or self._carries
         content = take_content(values) if is_derived or (has_content and is_topic(values.get(_TOPIC))) else None
         # An uplink or the HTTP API sends a split message's readings singly, and their rule cannot read them again.
@@ -125,12 +129,14 @@ class PublishingRights:
         )
         if content is not None and not is_derived and not is_reading:  # the attributes could contradict the payload
             [values] = self._read_again(str(values[_TOPIC]), content, payloads, 1)
+        # `take_content` also removes a malformed content from `values`, although it is still in the publication.
         names = _decode_raw(publication) if has_content and content is None else values
         if not is_mqtt and HIDDEN in "".join(names) and any(name.startswith(HIDDEN) for name in names):
             raise NotPermittedError("permission: names that begin with a null character are reserved for the broker")
         if content is not None:
             content, [values] = self._bound(content, [values], payloads, reads_again=not is_reading)
             return _encode(content_attributes(content, payloads.string_bytes) | values)
+        # There is no payload to bind, so the role applies to the attributes alone.
         count = len(values) + len(self._set)
         is_small = publication[0] == 0x80 + len(values) and count < 16  # the header is one byte, and no name repeats
         values |= self._set

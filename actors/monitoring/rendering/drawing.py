@@ -132,6 +132,7 @@ def _lines(
     custom, unit = settings.get("custom", {}), settings.get("unit", "short")
     style = "steps-post" if custom.get("lineInterpolation") == "stepAfter" else "default"
     if custom.get("stacking", {}).get("mode") == "normal":
+        # Stacked series need the same times, so a missing sample counts as zero.
         times = sorted({time for _, one in named for time in one.times})
         known = [dict(zip(one.times, one.values, strict=True)) for _, one in named]
         heights = [[_number_or_0(points.get(time)) for time in times] for points in known]
@@ -144,6 +145,7 @@ def _lines(
         )
     else:
         for name, one in named:
+            # A line through so few samples may be invisible, so they get markers.
             point = "." if len(one.times) < 3 else ""
             times, values = _with_holes(one)
             axes.plot([_date(time) for time in times], values, label=name, linewidth=1.2, marker=point, drawstyle=style)

@@ -82,6 +82,8 @@ class Privacy:
         )
         self._is_only_coarsened = lru_cache(CACHED_PATHS)(lambda at: at in self._coarsened and not self._is_removed(at))
         mappings = [one.mapping for one in self._payloads.meanings if one.mapping]
+        # A reading is tested with the copies that its own topic's payload rule makes. A condition may read any topic,
+        # so `_hiding` has the copies of all payload rules.
         self._tests = {one: self._tests_with([one] if one else []) for one in (None, *mappings)}
         self._hiding = Hiding(
             None if self._never is None else self._never.tree,
