@@ -254,7 +254,7 @@ class PublishingRights:
         names = [*self._written, *self._tested]
         if not names:
             return {}
-        meaning = topics[values.get(_TOPIC, "")]
+        meaning = topics[str(values.get(_TOPIC, ""))]
         mapping = meaning.mapping
         paths = (
             names if mapping is None else {*names, *(one for name in names for one in mapping.sources.get(name, ()))}

@@ -98,3 +98,16 @@ def test_the_role_for_gateways_of_earlier_releases_gets_a_warning():
     assert role_warnings({name: Role(**role) for name, role in SHIPPED.items()}) == []
     (warning,) = role_warnings({"edge": Role(**SHIPPED["edge"] | {"publish": "all"})})
     assert f"publish: '{SHIPPED['edge']['publish']}'" in warning
+
+
+@pytest.mark.parametrize("topic", [5, None, True])
+def test_a_carried_message_whose_topic_is_not_text_is_still_checked(topic):
+    permission = Permission("ana", "r", Role(publish="n > 0", carry=True))
+
+    def publish(payload):
+        values = content_attributes(Content(payload=payload), 1000) | {"topic": topic, "n": 1}
+        return msgspec.msgpack.decode(permission.published(msgspec.msgpack.encode(values)))
+
+    assert publish(b'{"n":1}')["topic"] == topic
+    with pytest.raises(NotPermittedError, match="other values for n"):
+        publish(b'{"n":0}')
