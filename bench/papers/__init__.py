@@ -10,9 +10,10 @@ measuring  batches, CPU time and comparable results
 
 These run the papers' scenarios with the product itself:
 
-footprint      the messages and bytes of sources that sleep, beside Mosquitto
+edge_share     the share of Madrid's readings that leaves an edge with conditions
+state_filters  the deliveries of state filters and of interval filters, on Madrid's readings
+footprint      the bytes that Madrid's stations exchange by MQTT, CoAP and Kittiwake
+coap           the footprint's CoAP server and client
 walkers        sensor selection with simulated walkers
-state_filters  the thesis's 22 of 6,600 readings
-journey        the thesis's journey planner
 quadtree       the thesis's quadtree
 """

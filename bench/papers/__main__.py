@@ -3,13 +3,14 @@
 uv run python -m bench.papers sgim
 uv run python -m bench.papers forest --workload opensense
 uv run python -m bench.papers routing --matchers 2 8 --json
-uv run python -m bench.papers footprint
+uv run python -m bench.papers state-filters FOLDER_WITH_MADRID_2017
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import json
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -17,10 +18,13 @@ from typing import Any
 
 from bench import workloads
 from bench.common.environment import environment
-from bench.papers import engines, footprint, journey, matchers, quadtree, state_filters, walkers
+from bench.papers import edge_share, engines, footprint, matchers, quadtree, state_filters, walkers
 from bench.papers.forest import Forest
+from bench.papers.measuring import Reading
 from bench.papers.sgim import Sgim
 from cluster.index import warm
+from cluster.readings import MadridYear
+from cluster.readings.source import ReadingsError
 
 SHAPES = ("sgim", "sgim-outside", "sgim-pair")
 BOXES = ("opensense", "zgair", "sgim", "geofence")
@@ -29,7 +33,11 @@ BOXES = ("opensense", "zgair", "sgim", "geofence")
 def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     warm()
-    rows = list(vars(options).pop("measure")(options))
+    try:
+        rows = list(vars(options).pop("measure")(options))
+    except ReadingsError as error:
+        print(error, file=sys.stderr)
+        return 2
     if options.json:
         print(json.dumps({"options": vars(options), "environment": environment(), "results": rows}))
     else:
@@ -59,6 +67,15 @@ def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
             )
             kind = Sgim if options.algorithm == "sgim" else Forest
             yield {"workload": name, **engines.compare(kind, source, options.repeats)}
+
+
+def _madrid(options: argparse.Namespace) -> Iterator[Reading]:
+    """Yield the readings of the folder's first `options.days` days."""
+    readings: Iterator[Reading] = iter(MadridYear(options.folder))
+    if (first := next(readings, None)) is None:
+        raise ReadingsError(f"{options.folder}: no valid readings")
+    yield first
+    yield from itertools.takewhile(lambda one: one["time"] < first["time"] + options.days * 86_400, readings)
 
 
 def _positive(text: str) -> int:
@@ -95,18 +112,20 @@ def _parser() -> argparse.ArgumentParser:
 
     def add_result(name: str, about: str, measure: Callable[[argparse.Namespace], Iterable[dict[str, Any]]]) -> Any:
         one = algorithms.add_parser(name, help=about)
-        one.add_argument("--seed", type=int, default=1)
         one.add_argument("--json", action="store_true")
         one.set_defaults(measure=measure)
         return one
 
-    sent = add_result(
-        "footprint",
-        "CUPUS, figure 9: what sources send, beside Mosquitto",
-        lambda given: asyncio.run(footprint.measure(given.readings, given.wanted, given.seed)),
-    )
-    sent.add_argument("--readings", type=_positive, default=16_835)
-    sent.add_argument("--wanted", nargs="+", type=_positive, default=[30, 50, 60, 70, 90], metavar="PERCENT")
+    def add_madrid(
+        name: str, about: str, days: int, measure: Callable[[Iterator[Reading]], Iterable[dict[str, Any]]]
+    ) -> None:
+        one = add_result(name, about, lambda given: measure(_madrid(given)))
+        one.add_argument("folder", help="a folder of Madrid's air-quality files")
+        one.add_argument("--days", type=_positive, default=days, help="how many days to use, from the first reading")
+
+    add_madrid("edge", "the share of readings that leaves an edge", 365, lambda r: asyncio.run(edge_share.measure(r)))
+    add_madrid("state-filters", "state filters against interval filters", 365, state_filters.measure)
+    add_madrid("footprint", "bytes by MQTT, CoAP and Kittiwake", 7, lambda r: asyncio.run(footprint.measure(r)))
     chosen = add_result(
         "selection",
         "CUPUS: three sensors per cell stay awake",
@@ -114,9 +133,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     chosen.add_argument("--walkers", type=_positive, default=150)
     chosen.add_argument("--hours", type=_positive, default=8)
-    add_result("state-filters", "the thesis, table 3.1", lambda _: asyncio.run(state_filters.measure()))
-    planner = add_result("journey", "the thesis, table 5.21", lambda given: journey.measure(given.days, given.seed))
-    planner.add_argument("--days", nargs="+", choices=tuple(journey.DAYS), default=list(journey.DAYS))
+    chosen.add_argument("--seed", type=int, default=1)
     add_result("quadtree", "the thesis, chapter 4", lambda _: quadtree.measure())
     return parser
 

@@ -6,7 +6,7 @@ import gc
 import statistics
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgpack
 import numpy as np
@@ -15,6 +15,7 @@ import numpy.typing as npt
 from bench.workloads import Publication
 from cluster.index import DecodedBatch, Index
 
+Reading = dict[str, Any]
 Numbers = npt.NDArray[np.int64]
 Name = TypeVar("Name", bound=Hashable)
 

@@ -1,5 +1,6 @@
 """The papers' algorithms reproduce their worked examples and return the same matches as the index."""
 
+import asyncio
 import json
 import random
 
@@ -8,12 +9,13 @@ import pytest
 from bench import workloads
 from bench.common.brokers import command_of
 from bench.papers import __main__ as papers
-from bench.papers import journey, measuring, routing
+from bench.papers import edge_share, footprint, measuring, routing, state_filters
 from bench.papers.boxes import bounding_box
 from bench.papers.forest import Forest, covers
 from bench.papers.sgim import Sgim
 from cluster import parse
 from tests.selection import slow
+from tests.unit.readings.test_madrid import REAL
 
 
 def results(capsys, command):
@@ -42,31 +44,66 @@ def test_every_algorithm_finds_what_the_index_finds(capsys, command, rows):
     assert all(row["matches"] > 0 for row in found)
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        "quadtree",
-        "state-filters",
-        "selection --walkers 30 --hours 1",
-        slow("selection"),
-        slow("journey"),
-    ],
-)
-def test_the_product_gives_the_results_of_the_papers(command):
+@pytest.mark.parametrize("command", ["quadtree", "selection --walkers 30 --hours 1", slow("selection")])
+def test_a_scenario_passes_its_checks(command):
     assert papers.main([*command.split(), "--json"]) == 0
 
 
-def test_a_short_journey_has_the_deliveries_of_the_thesis_formula(monkeypatch):
-    monkeypatch.setattr(journey, "PLANNERS", 60)
-    monkeypatch.setitem(journey.DAYS, "Saturday", (6, 4, 2, 16 * 10 + 60 * 2, 24 * 2))
-    assert papers.main(["journey", "--days", "Saturday"]) == 0
+def hourly(**stations):
+    """Return the NO2 readings of stations, given as `s1=[value, ...]`, in time order."""
+    return [
+        {"station_id": int(name[1:]), "time": 1_483_228_800 + 3600 * hour, "quantity": "no2", "no2": value}
+        for hour, values in enumerate(zip(*stations.values(), strict=True))
+        for name, value in zip(stations, values, strict=True)
+    ]
+
+
+READINGS = hourly(s1=[30, 50, 55, 40, 45, 20], s2=[41, 42, 43, 44, 45, 101])
+
+
+def test_state_and_interval_filters_in_a_worked_example():
+    low, middle, high = state_filters.measure(READINGS)
+    assert low == {
+        "threshold": 40,
+        "readings": 12,
+        "high": 9,
+        "state": 5,
+        "equal": True,
+        "interval 3 h": 4,
+        "wrong 3 h": 2,
+        "interval 10 h": 2,
+        "wrong 10 h": 2,
+    }
+    assert (middle["state"], high["state"]) == (1, 0)
+
+
+def test_an_edge_forwards_only_what_its_filter_and_conditions_pass():
+    no2, *others = asyncio.run(edge_share.measure(READINGS))
+    assert (no2["filter"], no2["alarm"], no2["change"], no2["equal"]) == (9, 5, 6, True)
+    assert [one["readings"] for one in others] == [0, 0]
 
 
 @pytest.mark.skipif(command_of("mosquitto") is None, reason="needs the Debian package mosquitto")
-def test_sources_send_less_than_mqtt_only_while_few_readings_are_wanted(capsys):
-    assert papers.main(["footprint", "--readings", "400", "--wanted", "30", "90", "--json"]) == 0
-    few, most = json.loads(capsys.readouterr().out)["results"]
-    assert few["Kittiwake"] < few["MQTT"] == most["MQTT"] < most["Kittiwake"]
+def test_the_footprint_counts_the_bytes_of_each_protocol():
+    rows = asyncio.run(footprint.measure(READINGS))
+    everything, *_, fewest = rows
+    assert [(one["wanted"], one["equal"]) for one in rows] == [(12, True), (12, True), (9, True), (1, True)]
+    for protocol in ("MQTT", "CoAP", "Kittiwake"):
+        assert everything[f"{protocol} bytes"] > everything["payload bytes"] + 8 * len(READINGS)
+    assert fewest["Kittiwake bytes"] < everything["Kittiwake bytes"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")
+@pytest.mark.parametrize("command", ["edge", "state-filters"])
+def test_the_product_equals_the_model_on_a_real_day(capsys, command):
+    assert papers.main([command, str(REAL), "--days", "1", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["results"][0]["readings"] == 24 * 24
+
+
+def test_a_folder_without_readings_is_reported(tmp_path, capsys):
+    assert papers.main(["state-filters", str(tmp_path)]) == 2
+    assert "no estaciones.csv" in capsys.readouterr().err
 
 
 def test_a_lost_match_fails_the_run(monkeypatch, capsys):
