@@ -23,7 +23,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
-from cluster.connection_point.rules.session_rules import Sequences
+from cluster.connection_point.rules.session_rules import Retained, Sequences
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
@@ -41,6 +41,7 @@ class _MovedRules(msgspec.Struct, array_like=True):
     marks: Sequences
     """The last sequence that the rules processed from each publisher."""
     folds: dict[int, MovedFold]
+    retained: list[Retained]
 
 
 _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
@@ -87,7 +88,7 @@ class FoldMoves:
             slot = slot_of(ClientKey(rules.successor))
             if self._is_member(slot):
                 folds = {number: folded.moved() for number, folded in session.folds.items()}
-                state = msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds))
+                state = msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds, [*rules.retained]))
                 self._in_flight[session.key] = session, slot
                 message = HandFolds(session.key, rules.successor, session.client_id, session.instance, state)
                 self._channel.send(slot, message)
@@ -141,6 +142,7 @@ class FoldMoves:
             moved = _moved_rules(coming.state)
             if moved.receives == rules.receives:
                 states, rules.taken_before = moved.folds, moved.marks
+                rules.retained |= dict.fromkeys(moved.retained, self._validity.now_ms)
         for folded in [one for one in session.folds.values() if one.awaits_state]:
             restarted = partial(self._give_valid, wanted=folded.awaits_valid)
             self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)

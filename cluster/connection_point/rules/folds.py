@@ -445,6 +445,8 @@ class Folds:
         folded = session.folds[number]
         self.store.changed(folded)
         for one in publications:
+            if session.durable is None and not one.is_final:
+                session.rules.retained[number, one.publisher, one.instance, one.sequence] = self._clock.now_ms
             folded.retained.add(Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
         if last or not folded.awaits_valid or not folded.retained.has_capacity:
             self._take_retained(folded)
@@ -531,6 +533,8 @@ class Folds:
             return []
         if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
             return []
+        if rules.retained and (folded.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained:
+            return []  # after a migration, only this record shows that the rule has had it as a retained publication
         self.store.changed(folded)
         if not (folded.awaits_valid or folded.awaits_state):
             return self._take(folded, arrival, attributes)

@@ -12,6 +12,8 @@ from cluster.wire.sequences import Watermarks
 
 Sequences = dict[tuple[str, int], int]
 """Maps (publisher, instance) to a sequence number."""
+Retained = tuple[int, str, int, int]
+"""(subscription number, publisher, instance, sequence) of a retained publication."""
 
 REMEMBERED_MS = 120_000
 """Minimum time that a publisher is tracked after its last match. It exceeds a client's migration timeout."""
@@ -39,6 +41,11 @@ class SessionRules:
     """The incoming rule state, while the client is migrating here."""
     taken_before: Sequences = field(default_factory=dict)
     """Each publisher's highest sequence number that the rules processed before the migration."""
+    retained: dict[Retained, int] = field(default_factory=dict)
+    """The retained publications that a rule has recently received and that may be retransmitted, each with the time.
+
+    A mark cannot stand for them, because the publisher's earlier publications may still be due.
+    """
     successor: int | None = None
     """The session that the client is migrating to."""
     are_stopped: bool = False
@@ -56,6 +63,7 @@ class SessionRules:
         """Record the last sequence number received from each publisher of these publication batches (runs)."""
         if now_ms - self._since_ms > REMEMBERED_MS:
             self._earlier, self._lately, self._since_ms = self._lately, {}, now_ms
+            self.retained = {one: at_ms for one, at_ms in self.retained.items() if now_ms - at_ms <= REMEMBERED_MS}
         for run in runs:
             origin = run[:2]
             self._lately[origin] = watermarks.upto(origin)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import asynccontextmanager
 
 import msgspec
 import pytest
 
 from cluster.connection_point import channel
-from cluster.messages import FoldsTaken, HandFolds
+from cluster.messages import EXIT_POINT, Acknowledge, FoldsTaken, HandFolds, Peer
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.unit.connection_point.durable.test_cluster import QUICK, gauge, publish, until
@@ -48,6 +49,29 @@ async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypa
         await publish(publisher, 4)
         one = await anext(summed)
         assert (one.number, one.attributes) == (3, {"total": 7})
+
+
+@conversation
+async def test_a_retained_reading_is_not_added_again_when_it_is_retransmitted_after_the_move() -> None:
+    async with (
+        LocalCluster(config=TWO) as local,
+        local.connect("p", connection_point=0) as publisher,
+        local.connect("lab", connection_point=1, **QUICK) as client,
+    ):
+        witness = await client.subscribe("exists n")
+        put = local._assembly._put
+        local._assembly._put = lambda *sent: None if isinstance(sent[2], Acknowledge) else put(*sent)
+        unacknowledged = asyncio.ensure_future(publisher.publish({"n": 1}, valid_for=60))
+        await anext(witness)
+        await witness.close()
+        summed = await client.subscribe(SUM, initial="valid")
+        assert await totals(summed, 1) == [1]
+        await local.admin.scale(connection_points=1)
+        local._assembly._put = put
+        local._assembly.crash(Peer(EXIT_POINT, 0))
+        await unacknowledged
+        await publish(publisher, 4)
+        assert await totals(summed, 1) == [5]
 
 
 @pytest.mark.parametrize(("initial", "expected"), [("valid", ["restarted", 1, 5]), ("none", ["restarted", 4])])
