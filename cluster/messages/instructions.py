@@ -195,7 +195,7 @@ class DiscardOutputMarks(NamedTuple):
 
 
 class ReadOutput(NamedTuple):
-    """Sync this exit point's output log, then report each publisher's last written sequence number (OutputMarks)."""
+    """Sync this exit point's log and the removed ones, then report each publisher's last written sequence number."""
 
     epoch: int = 0
     """The epoch of the recovery."""

@@ -10,8 +10,10 @@ those exit points had replaced are deleted too. Two file locks show what is stil
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Collection
+from contextlib import suppress
 from typing import NamedTuple
 
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
@@ -23,8 +25,22 @@ from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import file_named
 
 
+def _write_ahead_files(local: ReadableDisk, slot: int) -> list[str]:
+    folder = slot_folder(slot)
+    return [f"{folder}/{name}" for name in local.names(folder) if (parts := file_named(name)) and parts[0] == "wal"]
+
+
 def left_behind(local: ReadableDisk, slot: int) -> bool:
-    return any((parts := file_named(name)) and parts[0] == "wal" for name in local.names(slot_folder(slot)))
+    return bool(_write_ahead_files(local, slot))
+
+
+def sync_left_behind(local: LocalDisk, active: Collection[int]) -> None:
+    """Flush the write-ahead files of all exit points except the `active` ones to stable storage."""
+    for slot in slots_in(local):
+        for path in () if slot in active else _write_ahead_files(local, slot):
+            # A file that has gone was sealed, which made its rows durable.
+            with suppress(FileNotFoundError), (local.root / path).open("rb") as file:
+                os.fsync(file.fileno())
 
 
 class Adopted(NamedTuple):

@@ -304,8 +304,11 @@ class Assembly:
             case DiscardOutputMarks(publishers):
                 for key in publishers:
                     self.matched_disk.slot(peer.slot).marks.remove(key)
-            case ReadOutput():
+            case ReadOutput(_, active):
                 self.matched_disk.slot(peer.slot).sync()
+                for slot, log in self.matched_disk.slots.items():
+                    if slot not in active:
+                        log.durable = len(log.rows)
                 self.feed(peer, OutputMarks(self.matched_disk.marks()))
             case SealOutput():
                 self.feed(peer, OutputSealed())
