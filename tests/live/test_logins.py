@@ -126,7 +126,8 @@ def test_the_console_opens_with_the_printed_key_and_for_an_operator_of_the_direc
             async def ask(name, bearer="", **body):
                 return await http.post(f"{url}/{name}", json=body, headers={"Authorization": f"Bearer {bearer}"})
 
-            assert "role operator" in await (await ask("login", user="device", password=SECRET)).text()
+            restricted = await (await ask("login", user="device", password=SECRET)).json()
+            assert "role operator" in await (await ask("clients", restricted["token"])).text()
             login = await (await ask("login", user="luis", password=PASSWORD)).json()
             async with await ask("listen", login["token"], text="n == 7") as stream:
                 assert json.loads(await stream.content.readline()) == {"count": 0, "newest": []}

@@ -872,7 +872,7 @@ def test_somebody_else_answers() -> None:
         [ended] = protocol.receive(answer)
         assert isinstance(ended, Ended)
         assert (ended.code, ended.reconnect) == ("malformed", False)
-        assert "not a connection point" in ended.reason
+        assert ("speaks HTTP" if answer.startswith(b"HTTP") else "not a connection point") in ended.reason
 
 
 @pytest.mark.parametrize(
