@@ -33,21 +33,11 @@ ROLES = {
 }
 """Each user has the role of the same name, and its name as its secret."""
 PAGES = ("", "login", "cluster", "about", "live", "alarms", "conditions", "coverage", "history", "history.csv", "track")
-CONSOLE: tuple[str, ...] = (
-    "login",
-    "about",
-    "status",
-    "overview",
-    "size",
-    "clients",
-    "payloads",
-    "try",
-    "find",
-    "why",
-    "listen",
+CONSOLE = (
+    *("login", "about", "status", "overview", "size", "clients", "payloads", "try", "find", "why", "listen"),
+    *("health", "sinks", "sink-test", "sink-resend", "devices", "device", "device-chart", "device-message"),
+    *("alarms", "alarm-acknowledge", "conditions", "condition-remove"),
 )
-CONSOLE += ("health", "sinks", "sink-test", "sink-resend", "devices", "device", "device-chart", "device-message")
-CONSOLE += ("alarms", "alarm-acknowledge", "conditions", "condition-remove")
 DRAFTS = ("condition-check", "condition-trial", "condition-save")
 _UPGRADE = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"} | {
     "Sec-WebSocket-Key": "MDEyMzQ1Njc4OWFiY2RlZg=="
