@@ -51,7 +51,7 @@ class CodecError(KittiwakeError):
 
 
 class RejectedError(KittiwakeError):
-    """The cluster rejected a publication. No subscriber received it, unless it only could not be retained or stored.
+    """The cluster rejected a publication. It was not delivered, unless only retaining or storing it failed.
 
     Attributes:
         sequence: The publication's sequence number, if it had one.

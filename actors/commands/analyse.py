@@ -254,7 +254,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
         options = JobOptions(columns=columns_of(given), watermark_s=watermark, **chosen).check()
         folder, memory = folder_of(given.pop("folder")), given.pop("memory")
         source = input_of(given, rows if streaming else None)
-        # This precedes Spark's slow start, so that a missing or damaged log is reported at once.
+        # Open the input before Spark's slow start, so that a missing or damaged log is reported at once.
         there = seal_input(source)
         assert not given, f"unused options: {sorted(given)}"
         if streaming and "failOnDataLoss" in source.options and (missed := running.overtaken(source, name, folder)):

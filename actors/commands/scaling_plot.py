@@ -57,7 +57,7 @@ def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None =
                 # Offset the lines slightly, so that layers of equal size do not hide each other.
                 counts = [point.sizes[layer] + 0.06 * (place - 1.5) for point in trace.points]
                 sizes.step(at, counts, where="post", color=COLOURS[layer], linewidth=1.3, label=layer.replace("_", " "))
-            # The logarithmic axis cannot show zero. NaN, which differs from itself, stays and leaves a gap in the line.
+            # Raise latencies to LEAST_MS, because a logarithmic axis has no zero. Keep NaN, which is drawn as a gap.
             p99 = [
                 max(LEAST_MS, value) if (value := _or_gap(point.p99_ms)) == value else value for point in trace.points
             ]

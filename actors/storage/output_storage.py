@@ -152,7 +152,7 @@ class _LocalLog:
 
     def prepare_marks(self, request: ReadOutput) -> bool:
         self.writer.sync()
-        # Rows below the marks are acknowledged as stored, and a removed exit point is not asked to sync its own.
+        # A retransmission counts as stored if any log has its row, so the logs of removed exit points need a sync too.
         adopting.sync_left_behind(self._output.write_ahead, request.slots)
         return True  # other exit points' appends are visible even before they are synced
 

@@ -314,8 +314,8 @@ class OutputWriter:
         size = self._writer.open_bytes
         old = now_s - self._rotated_s >= self._config.commit_age_s
         old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
-        # While object storage is unreachable, nothing can be sealed, and rotating for each cut would only pile up small
-        # files.
+        # While object storage is unreachable, no write-ahead file can be converted to Parquet. Starting a new file for
+        # each cut would then only create many small files.
         due = asked or stopping or old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
         full = self._rotate() if due else None
         if due and full is None:

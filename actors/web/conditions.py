@@ -172,7 +172,7 @@ class ConditionAlarms:
                 task.cancel()
 
     async def _until_renewal(self, client: Client, outdated: asyncio.Event) -> None:
-        # The console opens a view as soon as a role has changed, and the cluster may still apply the former role.
+        # After a role change, the console may subscribe before the broker applies the new role, so it renews early.
         age_s = time.monotonic() - self._opened_s
         is_early = self._quantities is None and age_s < users.USERS_LAG_S
         reconnections, until_s = client.reconnections, time.monotonic() + (age_s / 2 if is_early else RENEW_S)

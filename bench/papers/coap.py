@@ -15,8 +15,8 @@ from bench.edge.sites import until
 from bench.papers.measuring import Reading
 
 
-class _Sensor(aiocoap.resource.ObservableResource):  # type: ignore[misc]
-    """One quantity at one station."""
+class _Sensor(aiocoap.resource.ObservableResource):  # type: ignore[misc]  # aiocoap has no type information
+    """A CoAP resource that serves the latest reading of one quantity at one station."""
 
     payload = b""
 
@@ -38,7 +38,7 @@ class _Relay(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, sender: tuple[str, int]) -> None:
         if sender != self._server:
             self._client = sender
-        # Loopback loses nothing, so a retransmission shows only that this process was stalled.
+        # Do not count retransmissions: on loopback they come from a stalled process, not from packet loss.
         if data != self._last.get(sender):
             self._last[sender] = data
             self.datagrams, self.bytes = self.datagrams + 1, self.bytes + len(data)

@@ -60,7 +60,7 @@ async def measure(readings: Iterable[Reading]) -> list[dict[str, Any]]:
 
 @contextlib.asynccontextmanager
 async def _edge() -> AsyncIterator[tuple[Client, Subscription]]:
-    """Run an edge and its upstream. Yield a client of the edge, and a subscription to everything upstream."""
+    """Run an edge and its upstream broker. Yield a client of the edge, and an unfiltered subscription upstream."""
     conditions = {}
     for name, threshold in THRESHOLDS.items():
         conditions[f"alarm-{name}"] = f"exists {name} then when {name} > {threshold} per station_id"

@@ -201,7 +201,7 @@ class ConnectionPoint:
                 self._clock.time_us = now_us
                 # The sessions come first, because the next four calls look them up.
                 parts.durable_sessions.restore(memory)
-                # A replay's position is stored among the rule's records, and is removed before the rule reads them.
+                # Replay positions are saved with the rule state. This call takes them out before the rules are loaded.
                 parts.replays.restore(memory)
                 parts.fold_resumption.restore(memory)
                 parts.session_sender.restore()
@@ -260,10 +260,10 @@ class ConnectionPoint:
         self._turns.next_round()
         if parts.connections.events.queued and self._may_publish_events():
             parts.connections.events.flush(self._membership.slot, parts.detached_publishers.report_clients)
-        # To the access points: this includes what conditions, queued frames and client events have just published.
+        # Send the buffered publications to the access points, including those that the steps above have produced.
         parts.forwarder.end_round()
         parts.session_receiver.step()
-        # To the clients: `find` adds sessions to `table.touched`, the replays read that table, and `flush` empties it.
+        # Write to the clients. `find` adds sessions to `table.touched`, the replays read it, and `flush` empties it.
         parts.initial_delivery.find()
         parts.replays.step(is_rested=is_rested)
         parts.notification_writer.flush()
@@ -272,14 +272,14 @@ class ConnectionPoint:
             parts.interest.step()
         # This follows the flush, which disconnects the clients that have moved and may thus end the last session.
         parts.client_departure.step()
-        # To the disk: the batch closes after all steps that write, so that they share one sync.
+        # Close the journal batch after all steps that write to it, so that they share one disk sync.
         if parts.payloads.sparkplug.changes:
             for key, record in parts.payloads.sparkplug.take_changes():
                 parts.journal.write(SaveBirth(key, record))
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)
-        # To the exit points: flushing the clients' queues has released the acknowledgements that waited for space.
+        # Send the exit points the acknowledgements that were waiting for space in the clients' queues.
         parts.run_tokens.flush()
         self._client_names.flush(self._out)
         if parts.validity.busy:

@@ -251,7 +251,7 @@ class _Checker:
             bounds = [(float("inf"), float("-inf"))] * columns
             mask = self._get(block + B_RESIDUE) % (1 << 64)
             self._residues += (mask & ((1 << count) - 1)).bit_count()
-            # The columns of bounds follow the entries and, in a leaf of the largest size, the quantised codes.
+            # A leaf stores its entries, then quantised codes if its capacity is 64, and then the bounds by column.
             start = block + B_ITEMS + 8 * capacity
             if capacity == 64:
                 start += CODES_BYTES * columns

@@ -534,7 +534,7 @@ class Folds:
         if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
             return []
         if rules.retained and (folded.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained:
-            return []  # after a migration, only this record shows that the rule has had it as a retained publication
+            return []  # a retransmission of a reading that the rule has already received as a retained publication
         self.store.changed(folded)
         if not (folded.awaits_valid or folded.awaits_state):
             return self._take(folded, arrival, attributes)

@@ -42,9 +42,10 @@ class SessionRules:
     taken_before: Sequences = field(default_factory=dict)
     """Each publisher's highest sequence number that the rules processed before the migration."""
     retained: dict[Retained, int] = field(default_factory=dict)
-    """The retained publications that a rule has recently received and that may be retransmitted, each with the time.
+    """Maps each retained publication that a rule has recently received to the time of receipt, in milliseconds.
 
-    A mark cannot stand for them, because the publisher's earlier publications may still be due.
+    The rule skips these publications if their publisher retransmits them. One watermark per publisher would also skip
+    earlier publications that the rule has not received yet.
     """
     successor: int | None = None
     """The session that the client is migrating to."""

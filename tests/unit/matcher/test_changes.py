@@ -339,7 +339,7 @@ def test_a_late_change_is_not_taken_for_one_of_a_group_that_comes_back() -> None
 
 
 def test_a_late_change_of_an_aborted_view_change_is_ignored_in_the_next_one() -> None:
-    """The subscription was removed after the abort, and only its owner was told."""
+    """The subscription was removed after the abort, and the removal was sent only to its owner."""
     bench = Bench(1).prepare()
     bench.tell(COORDINATOR_PEER, Abort(2))
     bench.after = view(3, access_points=(4, 6), exit_points=(0, 2), matchers=(0, 1))
