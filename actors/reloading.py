@@ -34,6 +34,7 @@ from cluster.config.changes import (
     is_live,
     values_by_key,
     with_changes,
+    with_current_defaults,
 )
 from cluster.errors import ConfigError, KittiwakeError
 
@@ -162,7 +163,7 @@ async def plan_reload(cluster: Config, path: str) -> Plan:
     """Return how a file differs from the running cluster. Raises KittiwakeError."""
     run = await asyncio.to_thread(run_file_of, cluster)
     state = await admin_of(run, config=cluster).configuration()
-    return await asyncio.to_thread(_plan, run, cluster, state["fingerprints"], path)
+    return await asyncio.to_thread(_plan, run, cluster, with_current_defaults(state["fingerprints"]), path)
 
 
 async def reload_file(cluster: Config, path: str) -> Outcome:

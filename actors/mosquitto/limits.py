@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from actors.mosquitto.conf import Listener, number
 from actors.mosquitto.source import Kind, Line, Report, first_word
-from cluster.config import ClientLimits, Flow
+from cluster.config import Flow
 
 NUMBERS: Final = {
     "max_queued_messages": ("durable", "queue_messages"),
@@ -36,7 +36,6 @@ Sections = dict[str, dict[str, Any]]
 def convert_limits(options: list[Line], listeners: list[Listener], report: Report) -> Sections:
     """Return the settings that correspond to the global options, by configuration section."""
     sections: Sections = defaultdict(dict)
-    sections["durable"]["sessions"] = ClientLimits().connections  # Mosquitto does not limit persistent sessions
     for line in options:
         key = line.key
         if key in NUMBERS:

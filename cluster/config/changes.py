@@ -19,7 +19,10 @@ from cluster.config.sections import Config, ProcessSettings
 LIVE_LIMITS = {
     "client_limits": ("connections", "waiting_clients", "subscriptions", "sources", "cluster_sources"),
     "flow": ("queue_messages", "queue_bytes", "stall_ms"),
-    "durable": ("sessions", "queue_messages", "queue_bytes", "total_bytes", "expires_s", "publisher_away_s"),
+    "durable": (
+        *("sessions", "session_bytes", "queue_messages", "queue_bytes", "total_bytes"),
+        *("expires_s", "publisher_away_s"),
+    ),
     "valid": ("publications", "bytes"),
     "folding": ("keys", "client_keys", "client_bytes", "bytes", "conditions"),
 }
@@ -37,6 +40,13 @@ _LATER_DEFAULTS = [
     *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),
 ]
 """Keys that a running cluster of an earlier release lacks, with the values that count as no change."""
+_FORMER_DEFAULTS = {
+    "client_limits": {"connections": 50_000},
+    "durable": {"sessions": 1000, "queue_messages": 10_000, "queue_bytes": 16 << 20, "total_bytes": 512 << 20},
+    "valid": {"publications": 100_000, "bytes": 64 << 20},
+    "folding": {"keys": 10_000, "client_keys": 50_000, "client_bytes": 16 << 20, "bytes": 256 << 20},
+}
+"""The defaults of the releases without `durable.session_bytes`, where they differ."""
 
 Fingerprints = Mapping[str, str]
 Changes = Mapping[str, Any]
@@ -64,6 +74,18 @@ def fingerprints(document: Mapping[str, Any]) -> dict[str, str]:
         key: hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()[:16]
         for key, value in values_by_key(document).items()
     }
+
+
+def with_current_defaults(running: dict[str, str]) -> dict[str, str]:
+    """Return a running cluster's fingerprints, in which the defaults of an earlier release count as no change.
+
+    Such a cluster would refuse a whole reload for a setting that it does not know.
+    """
+    if "durable.session_bytes" in running:
+        return running
+    current = fingerprints(msgspec.to_builtins(Config()))
+    unchanged = [key for key, former in fingerprints(_FORMER_DEFAULTS).items() if running.get(key) == former]
+    return running | {key: current[key] for key in (*unchanged, "durable.session_bytes")}
 
 
 def differing(one: Fingerprints, other: Fingerprints) -> list[str]:

@@ -59,6 +59,11 @@ USERS_FILE = "users.yaml"
 SHARED_PORT_PING_MS = 750
 """The default ping interval with shared ports on several machines. An SDK client then detects a lost one within 3 s."""
 
+MANY = 10_000_000
+"""The default of a count that a limit in bytes bounds as well. It is so high that the bytes run out first."""
+SESSION_BYTES = 8 << 10
+"""What one durable session counts against `durable.session_bytes`."""
+
 
 class Layers(Settings, frozen=True):
     """The initial number of slices in each layer. A scaling policy keeps them within its own limits.
@@ -125,7 +130,7 @@ class ClientLimits(Settings, frozen=True):
     sources share a reserve of another quarter.
     """
 
-    connections: Positive = 50_000
+    connections: Positive = 200_000
     waiting_clients: Positive = 512
     failures_per_second: Positive = 100
     first_frame_bytes: Annotated[int, Meta(ge=256, le=8192)] = 4096
@@ -198,13 +203,14 @@ class Flow(Settings, frozen=True):
 class Durable(Settings, frozen=True):
     """Durable sessions, which are stored in the data directory. Limits apply per connection point.
 
-    sessions: Maximum durable sessions. A login that would create another is refused. Users who have few sessions share
-    a reserve of another quarter.
+    session_bytes: Memory limit for the sessions without their queues, counting each as 8 KiB. A login that would
+    exceed it is refused. Users who have few sessions share a reserve of another quarter.
+    sessions: Maximum durable sessions. If set, it replaces `session_bytes`.
     queue_messages: Maximum notifications stored per session. One more evicts the oldest that is not in flight, which is
     counted as dropped with the reason `quota`.
     queue_bytes: Maximum bytes of notifications stored per session.
-    total_bytes: Maximum bytes stored for all sessions. Above it, a session that receives a notification drops its
-    oldest. Users who have few bytes share a reserve of another quarter.
+    total_bytes: Maximum bytes of notifications for all sessions, which are both in memory and on disk. Above it, a
+    session that receives a notification drops its oldest. Users who have few bytes share a reserve of another quarter.
     expires_s: How long a disconnected session is kept, unless the client sets its own expiry.
     expires_s_max: The longest expiry that a client may request.
     max_deliver: How many times an application may receive a notification without acknowledging it before it goes to the
@@ -216,16 +222,24 @@ class Durable(Settings, frozen=True):
     dead_letter_bytes: Maximum size of the dead-letter file. A full file is rotated to `.1`.
     """
 
-    sessions: Annotated[int, Meta(ge=0)] = 1000
-    queue_messages: Positive = 10_000
-    queue_bytes: Positive = 16 << 20
-    total_bytes: Positive = 512 << 20
+    sessions: Annotated[int, Meta(ge=0)] | None = None
+    queue_messages: Positive = 250_000
+    queue_bytes: Positive = 64 << 20
+    total_bytes: Positive = 1 << 30
     expires_s: Positive = 3600
     expires_s_max: Positive = 30 * 86_400
     max_deliver: Annotated[int, Meta(ge=1, le=1 << 20)] = 20
     unsettled_ranges: Positive = 1024
     publisher_away_s: Positive = 3600
     dead_letter_bytes: Positive = 16 << 20
+    session_bytes: Positive = 1 << 30
+
+    @property
+    def session_limit(self) -> tuple[int, str]:
+        """The maximum number of durable sessions, and the setting that determines it."""
+        if self.sessions is None:
+            return self.session_bytes // SESSION_BYTES, "durable.session_bytes"
+        return self.sessions, "durable.sessions"
 
 
 class FoldingSettings(Settings, frozen=True):
@@ -253,10 +267,10 @@ class FoldingSettings(Settings, frozen=True):
     depth of a reading. An edge sets this for the conditions in `privacy.results`.
     """
 
-    keys: Positive = 10_000
-    client_keys: Positive = 50_000
-    client_bytes: Positive = 16 << 20
-    bytes: Positive = 256 << 20
+    keys: Positive = MANY
+    client_keys: Positive = MANY
+    client_bytes: Positive = 160 << 20  # a moving session's rule state and queue must fit in one frame of a lane
+    bytes: Positive = 1 << 30
     parts: Annotated[int, Meta(ge=1, le=1_000_000)] = 10_000
     forget_s: Annotated[int, Meta(ge=1, le=366 * 86_400)] = 7 * 86_400
     grace_ms: Annotated[int, Meta(ge=1, le=600_000)] | None = None
@@ -284,14 +298,15 @@ class ValidSettings(Settings, frozen=True):
     up to twice the limits. Users who have few retained publications share a reserve of another quarter.
 
     publications: Maximum retained publications per connection point.
-    bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes.
+    bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes. The results
+    of conditions may take a quarter of it.
     for_s_max: The longest allowed `valid_for`, apart from `until unpublished`. MQTT's expiry intervals are exempt.
     forwarded: true lets `kittiwake link` forward the keys, validity and withdrawals of publications from the SDK. They
     otherwise arrive as ordinary publications. Retained MQTT messages do not need it, and an edge sets it itself.
     """
 
-    publications: Positive = 100_000
-    bytes: Positive = 64 << 20
+    publications: Positive = MANY
+    bytes: Positive = 512 << 20
     for_s_max: Annotated[int, Meta(ge=1, le=1 << 31)] = 31 * 24 * 3600
     forwarded: bool = False
 

@@ -126,7 +126,7 @@ STORED = Row(
             "of the alert KittiwakeDurableSessionsNearQuota.",
             (Query(total("durable_bytes", by="slot"), POINT),),
             unit="bytes",
-            thresholds=((0.8 * 512 * 1024 * 1024, "red"),),
+            thresholds=((0.8 * 1024 * 1024 * 1024, "red"),),
             width=6,
         ),
         Panel(

@@ -335,17 +335,17 @@ groups:
           description: >-
             The exit point keeps the rows and retries the failed writes. Its log contains the error. Check the mount,
             its permissions and its quota, or the object storage.
-      # By default, each connection point stores up to 512 MiB (durable.total_bytes), and then drops the oldest
+      # By default, each connection point stores up to 1 GiB (durable.total_bytes), and then drops the oldest
       # notifications.
       - alert: KittiwakeDurableSessionsNearQuota
-        expr: sum by (cluster, slot) (kittiwake_durable_bytes) > 0.8 * 512 * 1024 * 1024
+        expr: sum by (cluster, slot) (kittiwake_durable_bytes) > 0.8 * 1024 * 1024 * 1024
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "durable sessions of connection point {{ $labels.slot }} store {{ $value | humanize1024 }}B"
           description: >-
             Notifications are piling up for offline clients. Reconnect the clients, lower durable.expires_s_max, or
-            raise durable.total_bytes. If you change that limit from 512 MiB, also change this rule.
+            raise durable.total_bytes. If you change that limit from 1 GiB, also change this rule.
 
   - name: kittiwake-access
     rules:

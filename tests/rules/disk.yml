@@ -52,12 +52,12 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeOutputFails", alertstate="firing", severity="page", slot="0"}', value: 1}
 
-  - name: durable sessions are owed 450 MiB at one connection point and 300 at another
+  - name: durable sessions are owed 900 MiB at one connection point and 600 at another
     interval: 15s
     input_series:
       - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
-      - {series: 'kittiwake_durable_bytes{slot="0"}', values: '471859200x60'}
-      - {series: 'kittiwake_durable_bytes{slot="1"}', values: '314572800x60'}
+      - {series: 'kittiwake_durable_bytes{slot="0"}', values: '943718400x60'}
+      - {series: 'kittiwake_durable_bytes{slot="1"}', values: '629145600x60'}
     promql_expr_test:
       - expr: 'ALERTS'
         eval_time: 8m

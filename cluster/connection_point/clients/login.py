@@ -194,9 +194,8 @@ class Login:
         creates_session = hello.durable and self._resident_sessions.find(hello.client_id) is None
         has_share = bool(connection.permission.user) or hello.client_id.startswith(PUBLISHER_PREFIX)
         if creates_session and not self._resident_sessions.has_space_for(hello.client_id, has_share=has_share):
-            raise Refusal(
-                "durable", f"{self._durable.sessions} durable sessions live here, the limit (durable.sessions)"
-            )
+            limit, setting = self._durable.session_limit
+            raise Refusal("durable", f"{limit} durable sessions live here, the limit ({setting})")
         if hello.durable and self._resident_sessions.journal.is_backlogged:
             raise Refusal("unavailable", "durable sessions are waiting for disk space or for the store")
         if older is not None:

@@ -5,11 +5,13 @@ Sessions that are still moving here are listed separately, and `find` does not r
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
+from cluster.connection_point.state.counters import decrement
 from cluster.quota import may_take, with_reserve
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of, sharer_of
@@ -27,6 +29,8 @@ class ResidentSessions:
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
+        self._by_owner: Counter[str] = Counter()
+        self._by_sharer: Counter[str] = Counter()
         self._looked_ms = 0
 
     def __len__(self) -> int:
@@ -40,21 +44,27 @@ class ResidentSessions:
         return list(self._sessions)
 
     def count_of(self, user: str) -> int:
-        return sum(owner_of(one) == user for one in self._sessions)
+        return self._by_owner[user]
 
     def has_space_for(self, client_id: str, *, has_share: bool) -> bool:
-        """Return whether another session is within `durable.sessions`, or within the client's share of its reserve."""
-        limit, used, sharer = self._config.durable.sessions, len(self._sessions), sharer_of(client_id)
-        if used < limit or not has_share:
-            return used < limit
-        return may_take(sharer, limit=limit, used=used, held=sum(sharer_of(one) == sharer for one in self._sessions))
+        """Return whether another session is within the limit, or within the client's share of its reserve."""
+        limit, _ = self._config.durable.session_limit
+        sharer = sharer_of(client_id) if has_share else ""
+        return may_take(sharer, limit=limit, used=len(self._sessions), held=self._by_sharer[sharer])
+
+    def _add(self, session: DurableSession) -> None:
+        self._sessions[session.client_id] = session
+        self._by_owner[owner_of(session.client_id)] += 1
+        self._by_sharer[sharer_of(session.client_id)] += 1
 
     def restore(self, recovered: Recovered) -> list[DurableSession]:
         """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""
         for saved in recovered.sessions:
             session = DurableSession.restored(saved, self.journal, self.usage, *self._limits())
-            known = self._sessions if session.arriving is None else self._arriving
-            known[session.client_id] = session
+            if session.arriving is None:
+                self._add(session)
+            else:
+                self._arriving[session.client_id] = session
         return [*self._sessions.values(), *self._arriving.values()]
 
     @property
@@ -74,16 +84,16 @@ class ResidentSessions:
     def take_over(self, session: DurableSession) -> None:
         """Register a session as resident once its move is complete."""
         assert session.client_id not in self._sessions, f"{session.client_id} has a session"
-        self._sessions[session.client_id] = self._arriving.pop(session.client_id)
+        self._add(self._arriving.pop(session.client_id))
 
     def find(self, client_id: str) -> DurableSession | None:
         return self._sessions.get(client_id)
 
     def open(self, number: int, client_id: str) -> DurableSession:
         assert client_id not in self._sessions, f"{client_id} has a session"
-        assert len(self._sessions) < with_reserve(self._config.durable.sessions), "more sessions than may be"
+        assert len(self._sessions) < with_reserve(self._config.durable.session_limit[0]), "more sessions than may be"
         session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
-        self._sessions[client_id] = session
+        self._add(session)
         return session
 
     def _limits(self) -> tuple[Durable, Flow, int]:
@@ -91,8 +101,12 @@ class ResidentSessions:
 
     def end(self, session: DurableSession) -> None:
         """End a session, and delete it from disk with the journal's current batch."""
-        known = self._sessions if self._sessions.get(session.client_id) is session else self._arriving
-        del known[session.client_id]
+        if self._sessions.get(session.client_id) is session:
+            del self._sessions[session.client_id]
+            decrement(self._by_owner, owner_of(session.client_id))
+            decrement(self._by_sharer, sharer_of(session.client_id))
+        else:
+            del self._arriving[session.client_id]
         session.end()
         self.journal.write(EndSession(session.number))
         self.last_end = self.journal.present

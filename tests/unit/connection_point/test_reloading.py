@@ -62,7 +62,7 @@ class Site:
         return len(self.parts.interest._own.by_id) < 3
 
     async def sessions(self):
-        return await self.refuses(lambda number: self.connect(f"c{number}", durable=True), "durable.sessions")
+        return await self.refuses(lambda number: self.connect(f"c{number}", durable=True), *self.changes)
 
     async def retained(self):
         return await self.refuses(lambda _: self.client.publish(PADDING, valid_for=60), "the limit is")
@@ -132,6 +132,7 @@ LOW_LIMITS = {
     "flow.queue_bytes": (65536, Site.queue),
     "flow.stall_ms": (100, Site.stall_ms),
     "durable.sessions": (2, Site.sessions),
+    "durable.session_bytes": (16384, Site.sessions),
     "durable.queue_messages": (8, Site.durable_queue),
     "durable.queue_bytes": (65536, Site.durable_queue),
     "durable.total_bytes": (65536, Site.durable_queue),

@@ -1,0 +1,87 @@
+"""The default limits fit a fleet, and the limits in bytes bound what a connection point holds."""
+
+import json
+
+import msgspec
+import pytest
+
+from actors.runtime.transport import FRAME_BYTES
+from cluster.config import Config, Durable, config_from
+from cluster.config.changes import differing, fingerprints, with_current_defaults
+from cluster.errors import ConnectionLostError
+from cluster.mqtt.packets import ConnackPacket, PublishPacket
+from cluster.testing import LocalCluster
+from tests.unit.conversation import conversation
+from tests.unit.mqtt.site import PERSISTENT
+from tests.unit.mqtt.test_many_devices import Fleet
+from tests.waiting import until
+
+FLEET = 50_000
+READING = {"temp": 9.5, "humidity": 40, "lat": 40.4168, "lon": -3.7038, "battery": 97, "firmware": "1.2.3"}
+
+
+def gauges_of(cluster):
+    return next(one["counters"] for one in cluster.status()["members"] if one["layer"] == "connection_point")
+
+
+@pytest.mark.slow
+def test_a_default_broker_accepts_more_than_a_thousand_persistent_devices():
+    fleet = Fleet(1100, **PERSISTENT)
+    fleet.send({n: PublishPacket(f"fleet/{n}", json.dumps(READING).encode(), 0, True) for n in range(1, 1101)})
+    fleet.settle()
+    assert not fleet.closed
+    assert not fleet.got(1100, ConnackPacket)[0].reason
+    assert [fleet.gauges()[name] for name in ("durable_sessions", "valid_publications")] == [1100, 1100]
+
+
+@pytest.mark.slow
+@conversation
+async def test_the_alarms_of_a_fleet_fit_the_defaults():
+    config, count = config_from({"conditions": {"warm": "exists temp then when temp > 8 per truck"}}), 10_500
+    async with LocalCluster(config=config) as cluster, cluster.connect() as trucks:
+        async with cluster.connect("office", durable=True) as office:
+            await office.subscribe('condition == "warm"')
+        await trucks.publish_many([READING | {"truck": f"truck-{n}"} for n in range(count)])
+        await until(lambda: gauges_of(cluster).get("durable_queued") == gauges_of(cluster)["valid_kept"] == count)
+        gauges = gauges_of(cluster)
+    assert (gauges["fold_rows"], gauges["dropped_quota"]) == (count, 0)
+    limits = {
+        "fold_bytes": config.folding.client_bytes,
+        "valid_bytes": config.valid.bytes // 4,
+        "durable_bytes": config.durable.queue_bytes,
+    }
+    assert all(gauges[name] * FLEET / count < limit / 2 for name, limit in limits.items())
+
+
+def test_the_default_counts_leave_space_beside_a_fleet():
+    config = Config()
+    counts = config.client_limits.connections, config.durable.session_limit[0], config.durable.queue_messages
+    assert min(*counts, config.valid.publications, config.folding.keys, config.folding.client_keys) > 2 * FLEET
+
+
+def test_the_largest_default_session_can_move():
+    assert Config().folding.client_bytes + Config().durable.queue_bytes < FRAME_BYTES
+
+
+@pytest.mark.parametrize(("count", "admitted", "setting"), [(None, 2, "session_bytes"), (3, 3, "sessions")])
+@conversation
+async def test_a_count_of_sessions_replaces_their_memory_limit(count, admitted, setting):
+    async with LocalCluster(config=Config(durable=Durable(sessions=count, session_bytes=16 << 10))) as cluster:
+        for number in range(admitted):
+            async with cluster.connect(f"d{number}", durable=True):
+                pass
+        with pytest.raises(ConnectionLostError, match=rf"{admitted} durable sessions .* \(durable\.{setting}\)"):
+            await cluster.connect("late", durable=True).__aenter__()
+        async with cluster.connect("d0", durable=True) as first:
+            await first.close(end_session=True)
+        async with cluster.connect("late", durable=True) as late:
+            assert not late.resumed
+
+
+def test_only_its_own_settings_differ_for_a_running_cluster_of_an_earlier_release():
+    current = msgspec.to_builtins(Config())
+    durable = {key: one for key, one in current["durable"].items() if key != "session_bytes"}
+    earlier = current | {"durable": durable | {"sessions": 1000, "queue_messages": 77}}
+    assert differing(with_current_defaults(fingerprints(earlier)), fingerprints(current)) == ["durable.queue_messages"]
+    chosen = fingerprints(msgspec.to_builtins(Config(durable=Durable(sessions=1000))))
+    assert differing(with_current_defaults(chosen), fingerprints(current)) == ["durable.sessions"]
