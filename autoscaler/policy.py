@@ -119,7 +119,8 @@ class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
     """Resizes the layer to reach `target` utilisation when its busiest slice is outside `min` to `max`.
 
     Connection points grow by one at a time, and only when even the least busy one is above `max`. Clients stay
-    connected where they are, so a new connection point only helps later clients.
+    connected where they are, so a new connection point only helps later clients. If conditions that are divided by key
+    cause a noticeable part of the load, the layer grows like any other, because their keys do move.
 
     target: the desired fraction of time that a slice is busy.
     min: the utilisation below which the layer shrinks. Defaults to target * (1 - tolerance.down).

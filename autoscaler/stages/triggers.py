@@ -6,7 +6,8 @@ The memory and split_merge triggers ask for matcher partitions, which copies can
 count that those partitions need, and `partitioning.py` chooses a grid that has them.
 
 Clients stay at their connection point until they reconnect, so a new connection point only helps later clients. Load
-triggers therefore add one at a time, and only when even the least busy one is above the target range.
+triggers therefore add one at a time, and only when even the least busy one is above the target range. The exception is
+the load of conditions that are divided by key, of which a new connection point takes its share at once.
 """
 
 from __future__ import annotations
@@ -42,6 +43,10 @@ OF_LOAD = (Utilization, Slo, Queue)
 """Triggers that react to load."""
 BUSY = 0.5
 """Below this utilisation, a layer counts as the cause of high latency only if it has a backlog."""
+READING_S = 10e-6
+"""The estimated CPU time in which a condition processes a reading and prepares its state for the disk."""
+RELIEF = 0.03
+"""A connection point is added for divided conditions only if that lowers the others' utilisation by this much."""
 
 
 @dataclass
@@ -183,12 +188,19 @@ def for_newcomers(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tupl
     """Return the most connection points worth running, and the reason.
 
     Existing clients do not move, so one more is useful only if all are busier than the utilization trigger's `max`
-    (BUSY without that trigger). The current load is first multiplied by `times`.
+    (BUSY without that trigger), or if it takes a noticeable share of the divided conditions. The current load is first
+    multiplied by `times`.
     """
     size = scene.sizes[CONNECTION_POINT]
     trigger = next((one for one in policy.triggers if isinstance(one, Utilization)), None)
     high = BUSY if trigger is None else band(trigger, policy)[1]
     least = scene.history.idlest(CONNECTION_POINT)
+    readings = scene.history.sum_of(CONNECTION_POINT, lambda one: one.divisible_per_s).value or 0.0
+    cores, most = READING_S * readings * times, size
+    while cores / most - cores / (most + 1) >= RELIEF:
+        most += 1
+    if most > size:
+        return most, f"up to {most} connection points share the {_number(readings)} readings/s of divided conditions"
     if size > 1 and least is not None and least * times <= high:
         return (
             size,

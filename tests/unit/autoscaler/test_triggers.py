@@ -212,6 +212,21 @@ def doors(*shares: float | None, waiting: int = 0) -> Signals:
     return seen(sizes, busy={"connection_point": list(shares)}, backlog={"connection_point": waiting})
 
 
+@pytest.mark.parametrize(
+    ("shares", "readings", "wanted"),
+    [
+        pytest.param([1.0, 0.95, 0.95], 80_000, 5, id="several at once"),
+        pytest.param([0.9, 0.3], 25_000, 3, id="although one has capacity for clients"),
+        pytest.param([0.9, 0.1], 1_000, 2, id="not for a small condition"),
+        pytest.param([0.7, 0.7], 60_000, 2, id="not within the band"),
+    ],
+)
+def test_connection_points_grow_for_divided_conditions(shares: list[float], readings: int, wanted: int) -> None:
+    of = "connection_point"
+    signals = seen({of: len(shares)}, busy={of: shares}, divisible={of: readings})
+    assert proposal(UTILIZATION, signals, of=of).wanted == pytest.approx(wanted)
+
+
 def test_connection_points_grow_by_one_and_only_when_who_connects_finds_none_with_room() -> None:
     """Existing clients stay connected, so more connection points do not relieve the busiest one."""
     whole = proposal(UTILIZATION, doors(1.0, 1.0, 0.85), of="connection_point")
