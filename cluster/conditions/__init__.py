@@ -4,6 +4,7 @@
     chains        validates conditions that consume other conditions' results
     publication   converts a result to a publication, with its replacing key and time to live
     asking        decides whether a subscriber's filter explicitly selects condition results
+    parts         names the parts of a condition that is divided by key
     runner        the internal client that runs one condition in a connection point
 
 The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See

@@ -87,6 +87,8 @@ def join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -
     members = members_of(answers)
     if members:
         rows = _with_one_member(rows, members, runs, batch)
+        if not len(rows.place):  # the keys' part of a divided condition has ended
+            return {}, []
     rows = rows.take(_order(rows.client, rows.place, len(batch.run)))
     if len(answers) > 1 or members:
         rows = _merged(rows)

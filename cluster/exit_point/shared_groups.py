@@ -8,6 +8,10 @@ member; round-robin would need a counter that survives crashes. For a condition'
 result and may receive it take precedence, because the connection point would drop it for any other. All readings
 of a split message rank the members alike, so that one member gets the message.
 
+A group with a key (`per`) ranks its members by the publication's key instead, so a key stays with one member for as
+long as the members do. The parts of a divided condition do not compete: each receives the keys in its buckets. While
+a key moves, two parts have its bucket, and both need its readings.
+
 `keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
 """
 
@@ -15,15 +19,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Any, TypeVar
+from zlib import crc32
 
 import msgspec
 import numpy as np
 
 from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.exit_point.matched import Found
+from cluster.folding.keys import Key, bucket_bit
+from cluster.folding.query_parser import parse_key
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
@@ -54,7 +61,8 @@ def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMe
                 payload, clients = found[first + offset]
                 result = _attributes(payload) if is_result and clients else None
                 sequence = run.first_sequence + (0 if run.split else offset)
-                _choose(clients, sharing, members, _mixed(seed + sequence & _MASK), result)
+                key_of = partial(_key, payload=payload, publisher=run.publisher)
+                _choose(clients, sharing, members, _mixed(seed + sequence & _MASK), result, key_of)
         first += run.count
 
 
@@ -64,23 +72,30 @@ def _choose(
     members: Mapping[int, GroupMember],
     draw: int,
     result: dict[str, Any] | None,
+    key_of: Callable[[str], Key | None],
 ) -> None:
     """Keep one member per shared group in one publication's matches, modifying `clients` in place.
 
     `sharing` holds the clients that belong to a group. `result` holds the attributes if a condition published them.
+    `key_of` returns the publication's key for a member's `per`.
     """
     groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
     kept: defaultdict[int, list[int]] = defaultdict(list)
+    keys: dict[str, Key | None] = {}
     for client in sorted(sharing.intersection(clients)):
         for number in unpack(UINT32, clients.pop(client)):
             member = members.get(client << SUBSCRIPTION_BITS | number)
-            if member is None:
-                kept[client].append(number)
-            else:
+            if member is not None and member.per and member.per not in keys:
+                keys[member.per] = key_of(member.per)
+            if member is not None and member.buckets is None:
                 groups[member.group].append((client, number, member))
+            elif member is None or (member.buckets or 0) & _bucket(keys[member.per]):
+                kept[client].append(number)
     for matching in groups.values():
+        key = keys.get(matching[0][2].per)
+        own = draw if key is None else _mixed(crc32(key))
         *_, chosen = max(
-            (result is None or _takes(member, result), member.is_connected, _mixed(draw ^ member.name), member.name)
+            (result is None or _takes(member, result), member.is_connected, _mixed(own ^ member.name), member.name)
             for _, _, member in matching
         )
         # A migrating durable session exists at two connection points under one name, and both need the publication.
@@ -109,7 +124,12 @@ def chosen_hits(
     known = np.array(numbers)
     nearest = np.minimum(known.searchsorted(subscription), len(known) - 1)
     kept: Column = known[nearest] != subscription
-    shared = np.flatnonzero(~kept)
+    keyed = partial(_keys_of_hits, listed, runs, run_of, payloads)
+    is_part = np.array([one.buckets is not None for one in listed])[nearest]
+    shared, of_parts = np.flatnonzero(~kept & ~is_part), np.flatnonzero(~kept & is_part)
+    if len(of_parts):
+        buckets = np.array([one.buckets or 0 for one in listed], U64)[nearest[of_parts]]
+        kept[of_parts] = buckets & keyed(nearest[of_parts], place[of_parts], _bucket) != 0
     if not len(shared):
         return kept
     member, place = nearest[shared], place[shared]
@@ -128,11 +148,45 @@ def chosen_hits(
         firsts = np.array([one.first_sequence if one.split else 0 for one in runs], U64)[run]
         sequence = np.where(firsts, firsts, sequence)
     draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
+    if any(one.per and one.buckets is None for one in listed):
+        hashes = keyed(member, place, lambda key: 0 if key is None else 1 << 32 | crc32(key))
+        draw = np.where(hashes, _mixed(hashes & 0xFFFFFFFF), draw)
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `_mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = _mixed(draw ^ name)
     kept[shared] = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
     return kept
+
+
+def _keys_of_hits(
+    listed: list[GroupMember],
+    runs: list[Run],
+    run_of: Column,
+    payloads: Callable[[Column], list[bytes]],
+    member: Column,
+    place: Column,
+    convert: Callable[[Key | None], int],
+) -> Column:
+    """Return the converted key of each hit, or 0 if its member has no `per`. A key is computed once per publication."""
+    found = np.zeros(len(place), U64)
+    for per in {one.per for one in listed if one.per}:
+        hits = np.flatnonzero(np.array([one.per == per for one in listed])[member])
+        if len(hits):
+            places, index = np.unique(place[hits], return_inverse=True)
+            pairs = zip(payloads(places), run_of[places].tolist(), strict=True)
+            values = [convert(_key(per, payload, runs[run].publisher)) for payload, run in pairs]
+            found[hits] = np.array(values, U64)[index]
+    return found
+
+
+def _key(per: str, payload: bytes, publisher: str) -> Key | None:
+    parsed = parse_key(per)
+    return None if parsed is None else parsed.key(_attributes(payload), publisher)
+
+
+def _bucket(key: Key | None) -> int:
+    """Return a key's bucket. A reading without a key goes to the first, whose part counts it as skipped."""
+    return 1 if key is None else bucket_bit(key)
 
 
 def _greatest(values: Column, contest: Column) -> Column:

@@ -33,7 +33,7 @@ from cluster.folding.clocks import ASSUMED, KeyClock
 from cluster.folding.condition import ConditionRule
 from cluster.folding.event_time import BUFFERED_SIZE, EventTime, timestamp_us
 from cluster.folding.forwarded import NO_OUTAGES, ForwardedKeys, Timeline, forwarded_us
-from cluster.folding.keys import Key, key_of_values
+from cluster.folding.keys import ALL_BUCKETS, Key, bucket_bit, key_of_values
 from cluster.folding.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.folding.only import OnlyRule
 from cluster.folding.outages import Outages
@@ -138,6 +138,8 @@ class Fold:
         self._is_alarm = query.rule in ("when", "silent")
         self.last_key: Key | None = None
         """The key of the most recent reading; None if that reading has no key."""
+        self.buckets: int | None = None
+        """The buckets whose keys this part of a divided condition processes; None for all keys."""
         self._reset()
         self._sweep_us = since_us + self.limits.forget_us
         for key in query.expected_keys():
@@ -192,6 +194,8 @@ class Fold:
             problem = "the position is not on the earth" if name is None else value_text(name, attributes)
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
+        if self.buckets is not None and not self.buckets & bucket_bit(key):
+            return []  # it was matched before the key was given to another part, which has it too
         if self._is_alarm and CONTENT in attributes and clears_retained(attributes):
             self.skips.add("cleared", REASONS["cleared"])
             return []
@@ -499,7 +503,7 @@ class Fold:
         wanted = {name: key_of_values((value,)) for name, value in device.items()}
         results: list[RuleResult] = []
         gone = set()
-        for key in dict.fromkeys(chain(self.rows, self.clocks, (one[5] for one in self._waiting))):
+        for key in self._keys():
             own = {} if self._per is None else self._per.named_values(key)
             if any(own.get(name, value) != value for name, value in wanted.items()):
                 continue
@@ -516,11 +520,17 @@ class Fold:
                 if key not in self.rows:
                     self._forwarded.remove(key)
                 self._schedule(key)
+        self._discard_buffered(gone)
+        return self._numbered(results)
+
+    def _keys(self) -> dict[Key, None]:
+        return dict.fromkeys(chain(self.rows, self.clocks, (one[5] for one in self._waiting)))
+
+    def _discard_buffered(self, gone: Collection[Key]) -> None:
         for _, _, _, _, arrival, key in self._waiting:
             if key in gone:
                 self._unbuffer(key, arrival)
         self._waiting = sorted((one for one in self._waiting if one[5] not in gone), key=lambda one: one[:4])
-        return self._numbered(results)
 
     def _remove(self, key: Key) -> None:
         """Delete a key's row, clock and timer."""
@@ -572,6 +582,29 @@ class Fold:
             self.head(), rows=self.rows, waiting=self.waiting(), clocks=self.clocks, timelines=self.timelines
         )
         return msgspec.msgpack.encode(state)
+
+    def divide(self, buckets: int, emitted: int) -> bytes:
+        """Remove the keys in these buckets, and return them as the state of a rule that has emitted so many results.
+
+        The rule ignores those keys from now on.
+        """
+        gone = dict.fromkeys(key for key in self._keys() if buckets & bucket_bit(key))
+        state, clocks = self.head(), self.clocks
+        state.told = emitted
+        state.rows = {key: self.rows[key] for key in gone if key in self.rows}
+        state.clocks = {key: clocks[key] for key in gone if key in clocks}
+        state.timelines = {key: self.timelines[key] for key in gone if key in self.timelines}
+        state.waiting = [
+            (own_us, one)
+            for own_us, one in self.waiting()
+            if self._key_of(one, _attributes.decode(one.payload)) in gone
+        ]
+        encoded = msgspec.msgpack.encode(state)
+        for key in gone:
+            self._remove(key)
+        self._discard_buffered(gone)
+        self.buckets = (ALL_BUCKETS if self.buckets is None else self.buckets) & ~buckets
+        return encoded
 
     def restore(self, state: bytes) -> None:
         """Load the state from the output of `encoded`. Raises ValueError like `resume`."""

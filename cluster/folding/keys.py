@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
+from zlib import crc32
 
 import msgspec
 
@@ -23,6 +24,12 @@ from cluster.language.tree import Scalar
 
 Key = bytes
 MAX_KEY_PARTS = 8
+BUCKETS = 48
+"""The number of buckets into which a divided condition's keys hash. It divides evenly by most cluster sizes.
+
+Stored conditions depend on it and on the hash. A set of buckets is an integer with one bit for each.
+"""
+ALL_BUCKETS = (1 << BUCKETS) - 1
 METRES_PER_DEGREE = math.pi * geo.EARTH_RADIUS_METRES / 180
 
 _BEFORE_DATE_LINE = 180 - 1e-9
@@ -134,6 +141,11 @@ def _plain(value: float) -> int | float:
 def key_of_values(values: Iterable[Scalar]) -> Key:
     """Encode values as a key, in the same way as `Per.key`."""
     return _encode([_plain(one) if type(one) is float else one for one in values])
+
+
+def bucket_bit(key: Key) -> int:
+    """Return the set of buckets that contains only this key's bucket."""
+    return 1 << crc32(key) % BUCKETS
 
 
 def key_values(key: Key) -> tuple[Scalar, ...]:

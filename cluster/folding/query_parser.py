@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any
 
 from cluster.errors import FilterError
 from cluster.folding.expression_parser import ExpressionParser
-from cluster.folding.keys import parse_per
+from cluster.folding.keys import Per, parse_per
 from cluster.folding.query import (
     COMMON_OPTIONS,
     MAX_AT_MOST,
@@ -24,7 +25,7 @@ from cluster.folding.query import (
 from cluster.folding.spans import zone_named
 from cluster.folding.windows import NEVER
 from cluster.language import tree
-from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
+from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, FilterLimits
 
 OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {*COMMON_OPTIONS})
 TIMES = ("lasting", "ended_for", "silent", "every", "within", "late", "lifetime")
@@ -70,6 +71,17 @@ def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
         return checked(Query(**fields))
     except FilterError as error:
         raise FilterError(error.reason, position=0, limit=error.limit) from error
+
+
+@lru_cache(maxsize=1024)
+def parse_key(text: str) -> Per | None:
+    """Parse what follows `per`. Return None unless the text is a key that tells readings apart."""
+    try:
+        parser = ExpressionParser(text, WIDEST_LIMITS)
+        per = parse_per(parser)
+    except FilterError:
+        return None
+    return per if per.parts and parser.ended else None
 
 
 def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) -> None:

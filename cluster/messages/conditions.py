@@ -14,6 +14,20 @@ Device = dict[str, bool | int | float | str]
 ConditionState = Literal["starting", "running", "paused", "failed"]
 
 
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    """A durable session that runs a divided condition for some of its keys."""
+
+    number: int
+    buckets: int
+    """The buckets of those keys, one bit for each."""
+    giver: int | None = None
+    """The part that had the keys before, until its results up to the queue position `position` are acknowledged.
+
+    This part publishes nothing until then.
+    """
+    position: int = 0
+
+
 class Definition(msgspec.Struct, frozen=True, array_like=True):
     """A condition as the coordinator stores it, with its filter and rule in canonical text form."""
 
@@ -38,6 +52,8 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     """Why the condition is paused or has failed."""
     past: str = ""
     """The `since` or `warm` clause with which the condition starts, or ""."""
+    parts: tuple[Part, ...] = ()
+    """Empty until the condition has enough keys to be divided."""
 
     @property
     def is_stopped(self) -> bool:
@@ -130,9 +146,41 @@ class DeviceRetired(Message, frozen=True, array_like=True, tag=117, gc=False):
 
     number: int
     rules: int
-    """The number of rules that had state for the device."""
+    """The number of rules that had state for the device, without those in `divided`."""
     is_complete: bool
     """False if some rule's state was unavailable, because its session is migrating."""
+    divided: list[str] = []
+    """The divided conditions that had such state. Other connection points may name them too."""
+
+
+class DividePart(Message, frozen=True, array_like=True, tag=118, gc=False):
+    """Coordinator to connection point: give these buckets of the part `giver` to the new part `number` at `slot`.
+
+    The connection point may give fewer of them, or none. Repeated until the condition's parts have changed.
+    """
+
+    name: str
+    generation: int
+    number: int
+    giver: int
+    buckets: int
+    slot: int
+
+
+class PartReport(Message, frozen=True, array_like=True, tag=119, gc=False):
+    """Connection point to coordinator: progress in dividing a condition. Repeated until it has had its effect."""
+
+    name: str
+    generation: int
+    event: Literal["large", "held", "given", "published"]
+    """What has happened.
+
+    large      the condition has enough keys to be divided
+    held       the new part has subscribed, and the giver needs a view change as a barrier
+    given      the new part has its state
+    published  the giver's results from before the division are acknowledged
+    """
+    part: Part
 
 
 ConditionMessage = (
@@ -144,4 +192,6 @@ ConditionMessage = (
     | ConditionAnswer
     | RetireDevice
     | DeviceRetired
+    | DividePart
+    | PartReport
 )

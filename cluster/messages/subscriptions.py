@@ -11,7 +11,10 @@ from cluster.messages.base import Message
 
 
 class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A client's membership of a shared subscription, which delivers each publication to one member."""
+    """A client's membership of a shared subscription, which delivers each publication to one member.
+
+    The parts of a divided condition are members too.
+    """
 
     group: int
     """A 64-bit hash of the group name."""
@@ -25,6 +28,10 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Only used together with `result_filter`.
     """
+    per: str = ""
+    """The key that chooses the member, as it is written after `per`; "" if any member may get any publication."""
+    buckets: int | None = None
+    """For a part of a condition: the buckets of the keys that it receives, whatever the other parts receive."""
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

@@ -13,6 +13,8 @@ from cluster.wire.content import CONTENT
 from cluster.wire.frames import Facts
 
 PUBLISHER_PREFIX: Final = "condition/"
+PART_SEPARATOR: Final = "#"
+"""Precedes the number of a divided condition's part in a client id. The publisher's name has neither."""
 SHARED_PREFIX: Final = "shared:"
 CLIENT_EVENTS: Final = "$clients"
 """The built-in condition whose results are the connects and disconnects of clients."""
@@ -60,6 +62,12 @@ _RESERVED = {
     "": frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, *_FACT_NAMES)),
     HIDDEN: frozenset((SCOPE_ATTRIBUTE, *(HIDDEN + one for one in _FACT_NAMES))),
 }
+
+
+def publisher_of(client_id: str) -> str:
+    """Return the name under which a client publishes: its id, without the number of a condition's part."""
+    is_part = PART_SEPARATOR in client_id and client_id.startswith(PUBLISHER_PREFIX)
+    return client_id.partition(PART_SEPARATOR)[0] if is_part else client_id
 
 
 def _prefix(name: str) -> str:

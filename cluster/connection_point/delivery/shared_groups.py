@@ -2,7 +2,7 @@
 
 A subscription joins a group through its policy, `shared(NAME)`, so the membership is stored and migrated with a durable
 session. Its queue uses the drop_oldest policy. The exit point chooses which member receives a publication
-(`exit_point/shared_groups.py`).
+(`exit_point/shared_groups.py`). If the group's name ends in `per KEY`, it chooses by that key.
 """
 
 from __future__ import annotations
@@ -12,11 +12,17 @@ from hashlib import blake2b
 
 import numpy as np
 
+from cluster.conditions.parts import buckets_in
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.records import Session
+from cluster.errors import PolicyError
+from cluster.folding.query_parser import parse_key
+from cluster.folding.subscription import read_subscription
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import GroupMember
 from cluster.mqtt.subscribing import carried_text
+from cluster.mqtt.subscription_text import SHARED
 from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.frames import SHARED_POLICY
 from cluster.wire.results import NAME_ATTRIBUTE
@@ -40,6 +46,20 @@ def split_policy(asked: str, role: str) -> tuple[str, str]:
     return "drop_oldest", f"{group} {name}" if len(name) <= NAME_LENGTH else group
 
 
+def check_group(asked: str) -> None:
+    """Raise PolicyError if a requested policy names a key that the stored policy would lose."""
+    name = asked[len(SHARED_POLICY) : -1] if asked.startswith(SHARED_POLICY) else ""
+    if len(name) > NAME_LENGTH and _key_in(name[:NAME_LENGTH]):
+        raise PolicyError(f"a shared subscription with 'per' has at most {NAME_LENGTH} characters")
+
+
+def _key_in(name: str) -> str:
+    """Return the key at the end of a group's name, or "". Names that have no valid key after `per` are just names."""
+    group = name.split("/", 2)[1] if name.startswith(SHARED) else name
+    _, per, key = group.rpartition(" per ")
+    return key if per and parse_key(key) is not None else ""
+
+
 def follow_role(session: Session, number: int) -> None:
     """Update a shared subscription's group after its user's role has changed.
 
@@ -49,7 +69,7 @@ def follow_role(session: Session, number: int) -> None:
     asked, held = session.subscriptions.asked, session.subscription_texts[number]
     name = held.policy.partition(" ")[2] or carried_text(held.filter)
     _, policy = split_policy(f"{SHARED_POLICY}{name})", session.permission.role)
-    if not name or _group(policy) == _group(held.policy):
+    if not name or not held.policy.startswith(SHARED_POLICY) or _group(policy) == _group(held.policy):
         return
     if number in asked:
         asked[number] = asked[number]._replace(policy=policy)
@@ -60,13 +80,20 @@ def follow_role(session: Session, number: int) -> None:
 def group_member(session: Session, number: int) -> GroupMember | None:
     """Return a subscription's group membership for the matchers, or None if the subscription is not shared."""
     held = session.subscription_texts.get(number)
-    if held is None or not held.policy.startswith(SHARED_POLICY):
+    if held is None:
+        return None
+    if (buckets := buckets_in(held.policy)) is not None:
+        query = read_subscription(held.filter, WIDEST_LIMITS)[1]
+        assert query is not None, "a condition has a rule"
+        return GroupMember(0, 0, True, per=str(query.per), buckets=buckets)
+    if not held.policy.startswith(SHARED_POLICY):
         return None
     session.subscriptions.shared_any = True
     result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
     grant = session.permission.result_grant() if result_filter else None
     is_connected = session.connection is not None
-    return GroupMember(_group(held.policy), _digest(session.client_id), is_connected, result_filter, grant)
+    per = _key_in(held.policy.partition(" ")[2])
+    return GroupMember(_group(held.policy), _digest(session.client_id), is_connected, result_filter, grant, per)
 
 
 def _group(stored_policy: str) -> int:

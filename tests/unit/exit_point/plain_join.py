@@ -17,6 +17,7 @@ def plain_deliveries(runs, results, skipped, owed, new_tokens):
     """Return the same result as `deliveries`, without the `can_wait` flag."""
     found = {place: one for place, one in merge(results).items() if place not in skipped and one[1]}
     keep_one_member(runs, found, members_of(results))
+    found = {place: one for place, one in found.items() if one[1]}
     messages = _messages(runs, found, sorted(found), owed, lambda waiting: new_tokens([waiting])[0])
     return len(found), sorted((slot, message) for slot, message, _ in messages)
 

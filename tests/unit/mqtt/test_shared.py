@@ -54,6 +54,33 @@ def test_each_group_gets_each_message_once():
     in_cluster(body)
 
 
+@pytest.mark.parametrize("group", ["work per value", "work per topic, value"])
+def test_a_group_with_a_key_gives_each_key_to_one_member(group):
+    async def body(_, one, other):
+        ports = {"a": one, "b": other, "c": other}
+        devices = [await member(port, name, f"$share/{group}/air/#") for name, port in ports.items()]
+        first = await shares(one, devices)
+        assert sorted(number for own in first for number in own) == list(range(100))
+        assert min(map(len, first)) > 15
+        assert await shares(other, devices) == first, "whoever publishes the key"
+        leaver = devices.pop()
+        leaver.send(DisconnectPacket())
+        await leaver.ended()
+        assert all(set(now) > set(own) for now, own in zip(await shares(one, devices), first, strict=False))
+
+    in_cluster(body)
+
+
+@pytest.mark.parametrize("group", ["work per absent", "one per (("])
+def test_messages_without_the_key_are_shared_as_usual(group):
+    async def body(_, one, other):
+        a, b = await shares(one, [await member(one, name, f"$share/{group}/air/#") for name in "ab"])
+        assert sorted(a + b) == list(range(100))
+        assert min(len(a), len(b)) > 15
+
+    in_cluster(body)
+
+
 def test_a_member_is_chosen_among_those_whose_filter_matches():
     async def body(_, one, other):
         low = await member(one, "low", "$share/g/air/#", where="value < 50")
