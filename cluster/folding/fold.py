@@ -281,16 +281,21 @@ class Fold:
 
     # Time ----------------------------------------------------------------------------------------------------------
 
-    def advance(self, clock_us: int) -> list[RuleResult]:
+    def advance(self, clock_us: int, most: int = NEVER) -> list[RuleResult]:
         """Advance the rule's clock, and return the results of the timers and buffered readings that become due.
 
         Timers can be due even if the clock does not move, because a late reading can set one in the past.
+
+        Args:
+            most: The clock stops after this many timers. `due_us` then shows that more are due.
         """
         clock_us = max(clock_us - self._skew_us, self.clock_us)
         results: list[RuleResult] = []
         while self._waiting and self._waiting[0][0] <= clock_us:
             results += self._next_waiting()
-        results += self._fire(clock_us)
+        results += self._fire(clock_us, most)
+        if self._timers:
+            clock_us = min(clock_us, max(self._timers[0][0], self.clock_us))
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
             results += self._evict_idle(clock_us)
@@ -406,14 +411,15 @@ class Fold:
         self._unbuffer(key, arrival)
         return self._fire(own_us) + self._fold(key, own_us, arrival, _attributes.decode(arrival.payload), False)
 
-    def _fire(self, until_us: int) -> list[RuleResult]:
-        """Fire the timers of all keys up to the rule time `until_us`, in time order."""
+    def _fire(self, until_us: int, most: int = NEVER) -> list[RuleResult]:
+        """Fire the timers of all keys up to the rule time `until_us`, in time order, but at most `most`."""
         results: list[RuleResult] = []
-        while self._timers and self._timers[0][0] <= until_us:
+        while most and self._timers and self._timers[0][0] <= until_us:
             due_us, key = heappop(self._timers)
             if self._scheduled.get(key) != due_us:
                 continue
             del self._scheduled[key]
+            most -= 1
             if self._due_of(key) <= due_us:
                 results += self._fire_key(key, due_us)
             self._schedule(key)

@@ -123,6 +123,11 @@ class FoldBudget:
         return self.keys / self._max_keys
 
     @property
+    def own_fill(self) -> float:
+        """The fraction of the allowed bytes that is in use, regardless of the parent."""
+        return self.size / self._max_size
+
+    @property
     def fill(self) -> float:
         """The fraction of the allowed bytes that is in use; see `fill_with`."""
         return self.fill_with(0)

@@ -146,6 +146,14 @@ class RowTable:
             return BYTES_SETTING
         return "" if self.budget.has_capacity else "folding.client_keys"
 
+    def nearest_limit(self) -> tuple[float, str]:
+        """Return how close the rule is to ignoring new keys at a limit of its own or its client's, and the setting."""
+        return max(
+            (len(self.rows) / self.limits.keys, "folding.keys"),
+            (self.budget.key_fill, "folding.client_keys"),
+            (self.budget.own_fill / KEY_FILL, "folding.client_bytes"),
+        )
+
     def _shrink(self, key: Key, row: AnyRow, arrival: Arrival, at_us: int) -> list[RuleResult]:
         """Reduce a row that has just grown as far as the budget requires, and return the results."""
         size = row.size

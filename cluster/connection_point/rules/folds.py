@@ -49,6 +49,7 @@ from cluster.folding.keys import key_values
 from cluster.folding.query import Query
 from cluster.folding.rows import BYTES_SETTING, ROW_SIZE, Arrival, FoldBudget, FoldLimits, RuleResult
 from cluster.folding.skips import REASONS
+from cluster.folding.table import KEY_FILL
 from cluster.messages import COORDINATOR_PEER, Send, ValidPublication
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 from cluster.messages.ids import SESSION_MASK
@@ -66,6 +67,8 @@ CLOCKS_US = 1_000_000
 """The tolerated clock skew between connection points. Timestamps further in the future are clamped."""
 HEAP_SLACK = 64
 """The heap of rule timers is compacted when it has more than four entries per rule, plus this many."""
+TIMERS_PER_TICK = 10_000
+"""Maximum timers that one rule fires at once. Those of a whole fleet would take longer than `timing.role_lost_ms`."""
 REMEMBERED = 50_000
 """The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
 ROW_US = 5
@@ -148,6 +151,8 @@ class Folds:
         self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
         """The timer heap: (due time, tie-breaker, subscription)."""
         self._taken: Taken = deque(maxlen=REMEMBERED)
+        self.active: dict[FoldedSubscription[Session], None] | None = None
+        """The rules that have run since their limits were last checked; None until the first check."""
         self._pushed = 0
         self._count = 0
 
@@ -645,9 +650,9 @@ class Folds:
                 continue
             if _may_emit(folded):
                 self.store.changed(folded)
-                results = folded.fold.advance(self._clock_us)
+                results = folded.fold.advance(self._clock_us, TIMERS_PER_TICK)
                 if results:
-                    self._push(folded.session, folded.number, results)
+                    self._push(folded.session, folded.number, results, has_more=folded.fold.due_us <= self._clock_us)
             else:
                 folded.fold.hold(self._clock.time_us)
         for folded in seen:
@@ -684,6 +689,8 @@ class Folds:
         """After a rule has run, schedule its next timer and the notices about the readings that it skipped."""
         if folded.fold is None:
             return
+        if self.active is not None:
+            self.active[folded] = None
         if folded.fold.skips.counts:
             self.notices.collect(folded)
         if folded.fold.timelines and folded.fold.awaited:
@@ -700,9 +707,14 @@ class Folds:
 
     # Results ---------------------------------------------------------------------------------------------------------
 
-    def _push(self, session: Session, number: int, results: list[RuleResult], *, initial: bool = False) -> None:
+    def _push(
+        self, session: Session, number: int, results: list[RuleResult], *, initial: bool = False, has_more: bool = False
+    ) -> None:
+        """Queue a rule's results. With `has_more`, the same burst continues on the next tick."""
         chunk = self._chunk(number, results, initial=initial)
-        if session.durable is None and len(results) > 1:
+        if session.durable is None and has_more:
+            session.outbox.allow_published_burst(chunk, self._limits.keys)
+        elif session.durable is None and len(results) > 1:
             session.outbox.allow_burst(number, chunk)
         (session.durable or session.outbox).push(chunk)
         self._table.touched[session.key & SESSION_MASK] = session
@@ -735,6 +747,11 @@ class Folds:
             b"".join(payloads),
             facts,
         )
+
+    @property
+    def fill(self) -> float:
+        """How close `folding.bytes` is to refusing new keys to large clients, which have seven eighths of it."""
+        return self._budget.fill / (7 / 8 * KEY_FILL)
 
     def gauges(self) -> dict[str, int]:
         """Return the rule metrics: the number of rules and keys, their estimated bytes, and the lag of their clock."""

@@ -6,15 +6,16 @@ import msgspec
 import pytest
 
 from actors.runtime.transport import FRAME_BYTES
-from cluster.config import Config, Durable, config_from
+from cluster.config import Config, Durable, Flow, FoldingSettings, config_from
 from cluster.config.changes import differing, fingerprints, with_current_defaults
+from cluster.connection_point.rules import folds
 from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
 from cluster.testing import LocalCluster
 from tests.unit.conversation import conversation
 from tests.unit.mqtt.site import PERSISTENT
 from tests.unit.mqtt.test_many_devices import Fleet
-from tests.waiting import until
+from tests.waiting import take, until
 
 FLEET = 50_000
 READING = {"temp": 9.5, "humidity": 40, "lat": 40.4168, "lon": -3.7038, "battery": 97, "firmware": "1.2.3"}
@@ -51,6 +52,21 @@ async def test_the_alarms_of_a_fleet_fit_the_defaults():
         "durable_bytes": config.durable.queue_bytes,
     }
     assert all(gauges[name] * FLEET / count < limit / 2 for name, limit in limits.items())
+
+
+@pytest.mark.parametrize("policy", ["drop_oldest", "block"])
+@conversation
+async def test_the_timers_of_a_fleet_fire_in_batches_and_no_result_is_dropped(monkeypatch, policy):
+    monkeypatch.setattr(folds, "TIMERS_PER_TICK", 10)
+    sizes, push = [], folds.Folds._push
+    monkeypatch.setattr(folds.Folds, "_push", lambda *args, **more: (sizes.append(len(args[3])), push(*args, **more)))
+    config = Config(flow=Flow(queue_messages=4), folding=FoldingSettings(grace_ms=1))
+    async with LocalCluster(config=config) as cluster, cluster.connect(receive_window=1) as client:
+        alarms = await client.subscribe("exists n then silent 50ms per n", policy=policy)
+        await client.publish_many([{"n": n} for n in range(25)])
+        await until(lambda: sum(sizes) >= (10 if policy == "block" else 25))
+        assert sorted(one.per for one in await take(alarms, 25)) == list(range(25))
+    assert sizes == [10, 10, 5]
 
 
 def test_the_default_counts_leave_space_beside_a_fleet():
