@@ -2,7 +2,7 @@
 
 The system is healthy while data reach their destinations. It is unhealthy when data have been lost recently, when
 waiting data have made no progress for STALL_S, or when something needs an operator. The verdict is a list of faults,
-which is empty if all is well.
+which is empty if all is well. A limit that is nearly reached gives a warning, which leaves the system healthy.
 
 Liveness and readiness probes do not use the verdict, because restarting a broker does not repair a dead webhook.
 """
@@ -10,7 +10,7 @@ Liveness and readiness probes do not use the verdict, because restarting a broke
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -33,6 +33,13 @@ OVERTAKEN_S = 3600.0
 """A table that lags is a problem from this long before retention deletes its unread rows."""
 STALLED_GAUGE = "condition_stalled_ms:"
 """Followed by a condition's name, the key under which a connection point reports how long its results have waited."""
+LIMIT_GAUGE = "limit_used_percent:"
+"""The start of the keys under which a connection point reports the limits that it has nearly reached."""
+NEAR_PERCENT = 80
+OPEN_FILES = "the open-file limit"
+"""Takes the place of the setting `client_limits.connections` where it allows fewer connections."""
+OPEN_FILES_ADVICE = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE with systemd), and restart the broker"
+OF_CLIENT = "client "
 
 Kind = Literal["broker", "sink", "condition", "uplink", "link", "pipeline"]
 Cause = Literal["lost", "stalled", "problem"]
@@ -86,6 +93,56 @@ class Fault(msgspec.Struct, frozen=True):
     text: str
     advice: str
     """The next step for the operator."""
+
+
+class LimitUse(NamedTuple):
+    """How much of a limit a connection point uses. Refusals or losses begin at 100 percent."""
+
+    setting: str
+    subject: str
+    """The client or condition that has this limit to itself, or "" if the limit applies to all together."""
+    percent: int
+
+    @classmethod
+    def of(cls, setting: str, fill: float, subject: str = "") -> LimitUse:
+        return cls(setting, subject, int(100 * fill))
+
+    @property
+    def kind(self) -> tuple[str, bool]:
+        """The setting, and whether the subject is a client. Only the fullest of each kind is reported."""
+        return self.setting, self.subject.startswith(OF_CLIENT)
+
+    @property
+    def is_fault(self) -> bool:
+        """Whether the limit is reached. A client's own limit is no fault of the system, and the client is notified."""
+        return self.percent >= 100 and not self.subject.startswith(OF_CLIENT)
+
+    @property
+    def gauge(self) -> str:
+        return f"{LIMIT_GAUGE}{self.setting}:{self.subject}"
+
+    @property
+    def text(self) -> str:
+        state = "reached" if self.percent >= 100 else f"{self.percent} % used"
+        name = self.setting if self.setting == OPEN_FILES else f"the limit {self.setting}"
+        return f"{name} is {state}" + (f" by {self.subject}" if self.subject else "")
+
+    @property
+    def advice(self) -> str:
+        return OPEN_FILES_ADVICE if self.setting == OPEN_FILES else f"raise {self.setting}, and run `kittiwake reload`"
+
+
+def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault]:
+    """Return the faults, or else the warnings, about the limits in a status document."""
+    found = []
+    for row in status.get("members", []):
+        for key, percent in row.get("counters", {}).items():
+            if key.startswith(LIMIT_GAUGE):
+                _, setting, subject = key.split(":", 2)
+                if (use := LimitUse(setting, subject, percent)).is_fault == are_faults:
+                    text = f"{use.text} at {row['layer']} {row['slot']}"
+                    found.append(Fault("broker", setting, "problem", text, use.advice))
+    return found
 
 
 def faults_of(flows: Iterable[Flow], max_cut_s: float | None = None) -> list[Fault]:
@@ -202,6 +259,7 @@ def broker_faults(status: Mapping[str, Any], losses_s: Mapping[str, float]) -> l
     for gauge, (text, advice) in _WAITS.items():
         if waiting := [name for name, values in gauges.items() if values.get(gauge)]:
             faults.append(Fault("broker", gauge, "problem", f"{text}: {', '.join(waiting)}", advice))
+    faults += limit_findings(status, are_faults=True)
     for counter, ago_s in losses_s.items():
         if ago_s < RECENT_S:
             text, advice = LOSSES[counter]
@@ -231,6 +289,15 @@ def faults_in(status: Mapping[str, Any]) -> list[Fault]:
     return msgspec.convert(status["health"], list[Fault]) if "health" in status else broker_faults(status, {})
 
 
-def verdict_lines(faults: Sequence[Fault]) -> list[str]:
+def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
+    """Return the warnings that accompany the verdict in a status document."""
+    return limit_findings(status, are_faults=False)
+
+
+def verdict_lines(faults: Sequence[Fault], warnings: Sequence[Fault] = ()) -> list[str]:
     """Describe a verdict for a terminal."""
-    return [line for one in faults for line in (f"UNHEALTHY: {one.text}", f"  next: {one.advice}")] or ["healthy"]
+
+    def lines(label: str, findings: Sequence[Fault]) -> list[str]:
+        return [line for one in findings for line in (f"{label}: {one.text}", f"  next: {one.advice}")]
+
+    return lines("WARNING", warnings) + (lines("UNHEALTHY", faults) or ["healthy"])

@@ -62,7 +62,7 @@ from cluster.coordinator.target import COPIES, TargetError, sizes_in, slices_in
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
-from cluster.health import Fault
+from cluster.health import Fault, warnings_in
 from cluster.messages import (
     CONNECTION_POINT,
     Answer,
@@ -379,6 +379,7 @@ class Coordinator:
         if (pipeline := self.pipeline.latest()) is not None:
             document["pipeline"] = msgspec.to_builtins(pipeline)
         document["health"] = msgspec.to_builtins(self.health.faults(document))
+        document["warnings"] = msgspec.to_builtins(warnings_in(document))
         return document | {"environment": self.environment} if self.environment else document
 
     def faults(self) -> list[Fault]:

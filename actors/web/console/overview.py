@@ -11,7 +11,7 @@ from actors.commands.options import plural
 from actors.commands.top_view import OVERLOADED
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
 from cluster.admin import Document
-from cluster.health import faults_in
+from cluster.health import faults_in, warnings_in
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
 from cluster.quantities import duration_text
 
@@ -148,7 +148,7 @@ def _by_reason(losses: Counter[tuple[str, int, int]]) -> Counter[str]:
 
 
 def _verdict_findings(status: Document) -> Iterator[Document]:
-    """Yield the faults of the verdict, and then a warning for each failing sink that it still excuses."""
+    """Yield the faults of the verdict, then its warnings, and one for each failing sink that it still excuses."""
     faults, sinks = faults_in(status), status.get("sinks", {})
     letters = sum(one.get("counters", {}).get("dead_letters", 0) for one in status["members"])
     are_of_sinks = letters <= sum(row.get("dead_letters", 0) for row in sinks.values())
@@ -161,6 +161,8 @@ def _verdict_findings(status: Document) -> Iterator[Document]:
         else:
             see = {"see": "alarms"} if fault.kind == "condition" else {}
             yield {"level": "bad", "text": f"{_sentence(fault.text)} Next: {fault.advice}.", **see}
+    for warning in warnings_in(status):
+        yield {"level": "warn", "text": f"{_sentence(warning.text)} Next: {warning.advice}."}
     reported = {one.name for one in faults if one.kind == "sink" and one.cause != "lost"}
     for name, row in sinks.items():
         if row["state"] in FAILING and name not in reported:
