@@ -48,7 +48,7 @@ OOMPolicy=continue
 KillMode=mixed
 TimeoutStopSec=120
 SuccessExitStatus=143
-LimitNOFILE=65536
+LimitNOFILE=524288
 
 [Install]
 WantedBy=default.target

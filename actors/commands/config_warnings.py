@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Collection, Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -10,9 +11,10 @@ from typing import TYPE_CHECKING
 
 from actors.commands.admin_client import open_admin
 from actors.commands.failures import missing_extra
-from cluster.config import Config
+from cluster.config import ClientLimits, Config
 from cluster.errors import KittiwakeError
 from cluster.folding.hints import subscription_hints
+from cluster.health import OPEN_FILES_ADVICE
 from cluster.uplink.privacy.settings import ALL, NONE
 
 if TYPE_CHECKING:
@@ -25,11 +27,14 @@ SINK_MODULES = {
     "kafka": ("kafka", ("confluent_kafka",)),
 }
 """The extra that each kind of sink needs, and modules that show whether it is installed."""
+FEW_CONNECTIONS = 10_000
+"""An open-file limit that allows fewer connections is reported even if the configuration asks for no number."""
 
 
 def config_warnings(site: Site, defined: Collection[str] = ()) -> list[str]:
     """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
-    found = (*_of_filters(site, defined), *_of_pipeline(site.config), *_of_extras(site.config))
+    config = site.config
+    found = (*_of_filters(site, defined), *_of_pipeline(config), *_of_extras(config), *_of_open_files(config))
     return [f"{key}: {warning}" for key, warning in found]
 
 
@@ -70,6 +75,17 @@ def _of_pipeline(config: Config) -> Iterator[tuple[str, str]]:
         yield "pipeline.to", "the pipeline moves with the coordinator, so all machines must share this folder"
     if config.output_folder is not None and Path(pipeline.to).is_relative_to(config.output_folder):
         yield "pipeline.to", "it is inside output.path, where other readers would take the tables for segments"
+
+
+def _of_open_files(config: Config) -> Iterator[tuple[str, str]]:
+    if config.ray.address is not None or sys.platform == "win32":
+        return  # the connection points have the limit of the Ray nodes, and warn when they near it
+    from actors.listener.open_files import possible_connections
+
+    wanted = config.client_limits.connections
+    possible = possible_connections(wanted)
+    if possible < (FEW_CONNECTIONS if wanted == ClientLimits().connections else wanted):
+        yield "client_limits.connections", f"the open-file limit allows only {possible:,}; {OPEN_FILES_ADVICE}"
 
 
 def _of_extras(config: Config) -> Iterator[tuple[str, str]]:

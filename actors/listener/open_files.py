@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import resource
 
 from msgspec.structs import replace
@@ -20,22 +19,29 @@ def allow_open_files(wanted: int = MOST) -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return wanted
-    if hard != resource.RLIM_INFINITY:
-        wanted = min(wanted, hard)
-    if soft < wanted:
-        with contextlib.suppress(ValueError, OSError):  # macOS has another limit below the hard limit
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            soft = wanted
+    highest = trial = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    while soft < highest:  # a binary search, because macOS has another limit below the hard limit
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (trial, hard))
+            soft = trial
+        except (ValueError, OSError):
+            highest = trial - 1
+        trial = (soft + highest + 1) // 2
     return soft
 
 
+def possible_connections(wanted: int) -> int:
+    """Raise the open-file limit, at least for `wanted` connections, and return how many connections it allows."""
+    files = allow_open_files(max(wanted + RESERVED, MOST))
+    return files - min(RESERVED, files // 4)
+
+
 def fit_to_open_files(config: Config) -> Config:
-    """Raise the open-file limit for `client_limits.connections`, and return the configuration capped to that limit.
+    """Raise the open-file limit, and return the configuration with `client_limits.connections` capped to that limit.
 
     With the cap, an excess client is rejected with a reason, and cannot use up a descriptor that a lane or a durable
     session needs.
     """
-    connections = config.client_limits.connections
-    soft = allow_open_files(connections + RESERVED)
-    fitting = min(connections, soft - min(RESERVED, soft // 4))
+    wanted = config.client_limits.connections
+    fitting = min(wanted, possible_connections(wanted))
     return replace(config, client_limits=replace(config.client_limits, connections=fitting))

@@ -104,7 +104,7 @@ def haproxy(config: Config, sdk: int, mqtt: int, folder: Path, *, send: str = "s
         r"10\.0\.0\.(1\d):7400": rf"127.0.0.\1:{config.client_port.port}",
         r"10\.0\.0\.(1\d):8883": rf"127.0.0.\1:{config.mqtt.port}",
         "check port 7401": f"check port {config.client_port.ready_port}",
-        "maxconn 50000": "maxconn 200",
+        "maxconn 100000": "maxconn 200",
         "send-proxy-v2": send,
     }.items():
         text, count = re.subn(old, new, text)
