@@ -51,10 +51,8 @@ from cluster.wire.results import ACKNOWLEDGER
 
 WRONG: Final = "the name or the secret is wrong"
 NOBODY: Final = "this cluster has users: log in with a user name and password"
-REMEMBERED_MAX: Final = 10_000
-"""Maximum entries in each cache of password checks and directory responses. The oldest are evicted first."""
-PERMISSIONS_MAX: Final = 100_000
-"""Maximum cached permissions. The oldest are evicted first."""
+REMEMBERED_MAX: Final = 100_000
+"""Maximum entries in each cache of permissions, password checks and directory responses. The oldest go first."""
 CLIENT_NAME_BYTES: Final = 63
 """The length up to which an MQTT client id is never shortened.
 
@@ -275,7 +273,7 @@ class Gate:
         found = self._permissions.get(key)
         if found is None:
             found = permission_in(self._document, user, role, key[2])
-            _remember(self._permissions, key, found, PERMISSIONS_MAX)
+            _remember(self._permissions, key, found)
         return found
 
     def owner_permission(self, client_id: str, guest: GuestLogin | None) -> Permission | None:
@@ -569,10 +567,10 @@ def _terms_digest(document: UsersDocument, source: str) -> bytes:
     return sha256(msgspec.msgpack.encode(terms)).digest()
 
 
-def _remember(memory: dict[Any, Any], key: object, value: object, most: int = REMEMBERED_MAX) -> None:
+def _remember(memory: dict[Any, Any], key: object, value: object) -> None:
     memory.pop(key, None)
     memory[key] = value
-    if len(memory) > most:
+    if len(memory) > REMEMBERED_MAX:
         del memory[next(iter(memory))]
 
 
