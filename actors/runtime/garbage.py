@@ -9,26 +9,61 @@ from __future__ import annotations
 import gc
 import sys
 
-THRESHOLDS = 20_000, 0, 1000
+THRESHOLDS = 20_000, 0, 1 << 30
 """The arguments of `gc.set_threshold`.
 
-The middle generation is emptied at every other collection, so it never holds the objects of thousands of logins. A full
-collection follows once the process has gained 40 million objects.
+The middle generation is emptied at every other collection, so it never holds the objects of thousands of logins. Python
+never starts a full collection itself. It would do so after some reconnects of a large fleet, although the memory in use
+has not grown, and the pause would exceed `timing.role_lost_ms`.
 """
+GROWTH_BLOCKS = 40_000_000
+"""A full collection follows once the process has gained this many memory blocks. 100,000 devices take a third of it."""
+MEASURE_EVERY = 200
+"""The number of collections between two counts of the blocks, which take milliseconds."""
 IDLE_AFTER = 5
 """An idle process runs a full garbage collection once it has collected the middle generation this many times."""
-IDLE_BLOCKS = 2_000_000
-"""The most memory blocks with which an idle process collects fully. More would delay its next heartbeat too long."""
+IDLE_BLOCKS = 200_000
+"""The most memory blocks, beyond the exempt ones, with which an idle process collects fully. That takes about 30 ms."""
+
+_exempt_blocks = _counted_at = 0
 
 
 def tune_collector() -> None:
     """Exempt the loaded modules from all later collections, and set the thresholds. Call this once they are loaded."""
+    global _exempt_blocks
     gc.collect()
     gc.freeze()
+    _exempt_blocks = sys.getallocatedblocks()
     gc.set_threshold(*THRESHOLDS)
+    gc.callbacks.append(_GrowthWatch())
+
+
+class _GrowthWatch:
+    """A callback of the collector that allows one full collection whenever the process has grown by GROWTH_BLOCKS."""
+
+    def __init__(self) -> None:
+        self._blocks = sys.getallocatedblocks()
+        self._collections = 0
+
+    def __call__(self, phase: str, info: dict[str, int]) -> None:
+        if phase != "stop":
+            return
+        if info["generation"] == 2:
+            self._blocks = sys.getallocatedblocks()
+            gc.set_threshold(*THRESHOLDS)
+        else:
+            self._collections += 1
+            if not self._collections % MEASURE_EVERY and sys.getallocatedblocks() > self._blocks + GROWTH_BLOCKS:
+                gc.set_threshold(*THRESHOLDS[:2], 0)
 
 
 def collect_while_idle() -> None:
     """Collect all generations, if that is both due and quick."""
-    if gc.get_count()[2] >= IDLE_AFTER and gc.get_threshold() == THRESHOLDS and sys.getallocatedblocks() < IDLE_BLOCKS:
-        gc.collect()
+    global _counted_at
+    collections = gc.get_count()[2]
+    # Counting the blocks of a large process takes milliseconds, so it is not repeated on every idle tick.
+    if collections >= IDLE_AFTER and collections != _counted_at and gc.get_threshold() == THRESHOLDS:
+        _counted_at = collections
+        if sys.getallocatedblocks() < _exempt_blocks + IDLE_BLOCKS:
+            _counted_at = 0
+            gc.collect()
