@@ -24,7 +24,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
     ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts", "files"),
-    ("wire", "yaml_lines", "past", "failure_policy", "health", "quota", "turns"),
+    ("wire", "yaml_lines", "past", "failure_policy", "health", "quota", "turns", "empty"),
     ("language", "reading_time"),
     ("folding",),
     ("conditions", "payloads", "interest"),

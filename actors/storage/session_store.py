@@ -33,7 +33,7 @@ from actors.storage.session_tables import (
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 from cluster.files import sync_folder
 
-FORMAT = 5
+FORMAT = 6
 """The version of the session database's format. Files of all earlier versions can still be opened."""
 ROWS_PER_STATEMENT = 64
 """Maximum number of rows in one INSERT statement."""

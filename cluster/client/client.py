@@ -251,12 +251,14 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
             raise ConfigError(f"first_sequence is {first_sequence}, it must be from 1 to 2**62 - 1")
         if not connectors:
             raise ConfigError("connectors is empty; at least one is required")
+        is_new = instance is None
         if instance is None:
             instance = secrets.randbits(63)
         session = Durable(expires or 0, max_deliver or 0, manual_ack) if durable else None
         protocol = ClientProtocol(
             client_id, instance, receive_window, first_sequence, session, renews_password=credentials.renews
         )
+        protocol.is_last_connection = is_new
         super().__init__(Channel(protocol), Notices(protocol), closes_held=held == "close")
         self._publishing = protocol.publishing
         self._packer = AttributePacker()
@@ -300,6 +302,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
     @property
     def instance(self) -> int:
         """The number that distinguishes this run of the publisher from others with the same client id."""
+        self._protocol.is_last_connection = False  # the program may save the number, and resume the instance
         return self._protocol.instance
 
     @property

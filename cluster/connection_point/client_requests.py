@@ -201,6 +201,8 @@ class ClientRequests:
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)
+                if expires_s == frames.LAST_GOODBYE:
+                    parts.finished_publishers.disconnected(session, has_will=False)
                 # This must precede `remove`, which would treat the client as one that may not know that it is
                 # disconnected.
                 parts.interest.disconnected(session, is_lost=False)

@@ -304,13 +304,14 @@ class ConnectionPoint:
             self._clock.time_us += 1000 * (now_ms - former_ms)
         if now_ms // HOUSEKEEPING_MS != former_ms // HOUSEKEEPING_MS:
             parts.initial_delivery.forget_given(HOUSEKEEPING_MS)
+            parts.durable_sessions.deadlines.select(now_ms)
             parts.durable_sessions.publish_wills()
             parts.publication_intake.credit.drop_idle_budgets()
             parts.filter_work.tidy()
             parts.finished_publishers.announce(parts.detached_publishers.instances)
             # A migration needs the state until its end, to find the notifications that both sides have queued.
             if not self._membership.recovering and not parts.session_sender.underway:
-                parts.resident_sessions.expire_marks(now_ms)
+                parts.durable_sessions.deadlines.expire_marks(now_ms)
         self._clock.now_ms = now_ms
         parts.channel.tick()
         parts.validity.tick(now_ms)

@@ -20,13 +20,14 @@ from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.subscribing.filter_quota import HeldFilters
 from cluster.connection_point.valid.initial import Initial
+from cluster.empty import NO_DICT, NO_LIST, NO_SET
 from cluster.folding.subscription import plain_filter
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import LoggedIn
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
-from cluster.wire import frames
+from cluster.wire import columns, frames
 from cluster.wire.compression import Decompressor
 from cluster.wire.frames import Bye
 from cluster.wire.mqtt_state import GuestLogin
@@ -37,6 +38,10 @@ if TYPE_CHECKING:
 
 TURN_US = 1000
 """The processing time that one client gets per scheduling round, in approximate CPU microseconds."""
+NO_OUTBOX = Outbox(window=1, flight_bytes=1, queue_messages=1, queue_bytes=1, frame_bytes=1)
+"""The outbox of all durable sessions. It stays empty, because they have their own queues."""
+_FIRST_IS_LIVE = np.arange(64) == 0
+"""The mask that the sessions share for as long as they have used no subscription number but 0."""
 
 
 @dataclass(slots=True)
@@ -213,12 +218,13 @@ class ClientSubscriptions:
     held: HeldFilters = field(default_factory=HeldFilters)
     asked: dict[int, AskedSubscription] = field(default_factory=dict)
     """The subscriptions as the client requested them; missing for restored or migrated durable sessions."""
-    closing: dict[int, int] = field(default_factory=dict)
+    closing: dict[int, int] = field(default_factory=lambda: NO_DICT)
     """The unsubscribe changes that the matchers have not confirmed."""
     permission: Permission | None = None
-    outdated: set[int] = field(default_factory=set)
+    outdated: set[int] = field(default_factory=lambda: NO_SET)
     """The subscriptions whose filter for the matchers must be rebuilt with the user's current `permission`."""
-    live: np.ndarray[Any, Any] = field(default_factory=lambda: np.zeros(64, np.bool_))
+    live: np.ndarray[Any, Any] = field(default_factory=lambda: _FIRST_IS_LIVE)
+    """A mask that is False for the subscriptions whose matches must be discarded. Change it with `set_live`."""
     closed_any: bool = False
     closed_now: bool = False
     """Whether a subscription was closed since the last flush, so that its queued notifications must be purged."""
@@ -234,6 +240,14 @@ class ClientSubscriptions:
     """The subscriptions with `since` or `warm`, including those that are closing."""
     unanswered: int = 0
     """The number of a durable session's subscription changes that the matchers have not confirmed."""
+
+    def set_live(self, number: int, is_live: bool) -> None:
+        if self.live is _FIRST_IS_LIVE:
+            if is_live and not number:
+                return
+            self.live = self.live.copy()
+        self.live = columns.mask_with(self.live, number)
+        self.live[number] = is_live
 
     @property
     def in_force(self) -> bool:
@@ -273,7 +287,7 @@ class Session:
     publications: ClientPublications = field(default_factory=ClientPublications)
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
-    holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
+    holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=lambda: NO_LIST)
     """The acknowledgements that are withheld from exit points because the queue is full.
 
     Each entry is (queue position, [(exit point, token)]).
@@ -314,6 +328,7 @@ class Session:
 
     def make_durable(self, durable: DurableSession) -> None:
         """Replace the in-memory queue with a durable one, and share the state that the durable queue persists."""
+        self.outbox = NO_OUTBOX
         self.queue = self.durable = durable
         self.subscriptions.serving, self.subscriptions.initials = durable.serving, durable.initials
         self.context = durable.context

@@ -47,6 +47,7 @@ class Reloading:
         parts.folds.set_limits(config.folding)
         parts.notification_intake.rule_keys = config.folding.keys
         for session in parts.table.sessions.values():
-            session.outbox.grow(config.flow.queue_messages, config.flow.queue_bytes)
+            if session.durable is None:
+                session.outbox.grow(config.flow.queue_messages, config.flow.queue_bytes)
         parts.table.touched.update(parts.table.sessions)  # a larger queue may release blocked publishers
         parts.out.append(Send(COORDINATOR_PEER, Reloaded(message.version)))

@@ -64,6 +64,8 @@ class Pending(msgspec.Struct, gc=False):
 
 
 REFUSED_BEFORE = "it was rejected when first sent"
+_NONE_REFUSED = array("Q")
+"""Shared by the publishers without rejections. `Publisher.refused` is replaced before it is extended."""
 
 
 @dataclass(slots=True)
@@ -72,7 +74,8 @@ class Publisher:
 
     released: int = 0
     """The publisher's last sequence number that was passed on for delivery. Anything up to it is a duplicate."""
-    pending: deque[Pending] = field(default_factory=deque)
+    pending: list[Pending] = field(default_factory=list)
+    """Oldest first. A deque would take 760 bytes for each publisher."""
     follower: int | None = None
     """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
@@ -80,7 +83,7 @@ class Publisher:
 
     Any later publications so far had no match.
     """
-    refused: array[int] = field(default_factory=lambda: array("Q"))
+    refused: array[int] = field(default_factory=lambda: _NONE_REFUSED)
     """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1
     """The first sequence number seen from this publisher. Whether earlier ones were rejected is unknown."""

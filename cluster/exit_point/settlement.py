@@ -91,7 +91,7 @@ class Settlement:
         """
         if len(publisher.pending) == 1 and not publisher.pending[0].waits:
             # Fast path for a single run.
-            done = publisher.pending.popleft()
+            done = publisher.pending.pop(0)
             self._acknowledge(key, publisher, done, 1, done.rejected, done.outcome, handover, out)
             return publisher.follower is not None
         previous: Pending | None = None
@@ -99,7 +99,7 @@ class Settlement:
         rejected: list[tuple[int, str]] = []
         outcome: Outcome = (0, 0, 0)
         while publisher.pending and not publisher.pending[0].waits:
-            done = publisher.pending.popleft()
+            done = publisher.pending.pop(0)
             if previous is not None and previous.client != done.client:
                 self._acknowledge(key, publisher, previous, runs, rejected, outcome, handover, out)
                 runs = 0

@@ -25,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from cluster.empty import NO_DEQUE, NO_DICT, NO_LIST
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.mqtt.delivering import RECEIVE_WINDOW, Delivering
@@ -32,6 +33,7 @@ from cluster.mqtt.encoding import encode_refusal
 from cluster.mqtt.exchanges import IN_FLIGHT_MAX, Exchanges
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
+    NO_PROPERTIES,
     AuthPacket,
     BrokenStream,
     ConnackPacket,
@@ -142,6 +144,13 @@ class TickTime(msgspec.Struct, gc=False):
 class MqttConnection:
     """Translates between one client's MQTT packets and native protocol frames, and enforces its keep-alive."""
 
+    __slots__ = (
+        "_asked_expiry_s", "_assigned", "_backlog_bytes", "_connect", "_deferred", "_delivering", "_direct",
+        "_exchanges", "_expiry_s", "_has_answers", "_has_users", "_heard", "_identifiers", "_instance", "_is_idle",
+        "_is_in", "_listed", "_number", "_payloads", "_plain", "_publishing", "_reader", "_resumed", "_settings",
+        "_subscribing", "_waiting", "_welcomed", "hello", "is_persistent", "link",
+    )  # fmt: skip
+
     def __init__(
         self, number: int, settings: MqttSettings, topics: KnownTopics, payloads: PayloadReader, *, has_users: bool
     ) -> None:
@@ -172,7 +181,9 @@ class MqttConnection:
         self._connect: ConnectPacket | None = None
         self._assigned = ""
         self.hello: Hello | None = None
-        """The login frame; None before CONNECT."""
+        """The login frame, from CONNECT until the login is complete."""
+        self._instance: int | None = None
+        self._asked_expiry_s = 0
         self.is_persistent = False
         """The client uses a persistent session."""
         self._is_in = self._is_idle = self._has_answers = False
@@ -184,14 +195,14 @@ class MqttConnection:
         """
         self._identifiers = _NO_IDENTIFIERS
         """A persistent session's stored packet identifiers, until CONNACK is sent."""
-        self._waiting: deque[Packet | BrokenStream] = deque()
+        self._waiting: deque[Packet | BrokenStream] = NO_DEQUE
         """Received packets that wait for the login to complete or for flow control credit."""
         self._backlog_bytes = 0
         """The bytes received since the connection last had no backlog.
 
         A pending login counts as a backlog, as does any waiting packet.
         """
-        self._resumed: list[tuple[int, str]] = []
+        self._resumed: list[tuple[int, str]] = NO_LIST
         """A resumed session's subscriptions that are not parsed yet."""
         self._deferred: list[ServerFrame] | None = None
         """Frames from the broker that wait until a resumed session's subscriptions are parsed; otherwise None."""
@@ -239,6 +250,7 @@ class MqttConnection:
             if isinstance(packet, PingreqPacket) and self._is_in:
                 self.link.write(PingrespPacket())
             else:
+                self._waiting = self._waiting or deque()
                 self._waiting.append(packet)
                 self._has_answers |= type(packet) in _ANSWERS
         self._work()
@@ -285,6 +297,7 @@ class MqttConnection:
             self._break(BrokenStream(violation.reason, violation.text))
         if len(link.to_broker) > first + 1:
             link.to_broker[first:] = self._publishing.merge(link.to_broker[first:])
+        self._waiting = self._waiting or NO_DEQUE
         if not self._waiting and (self._is_in or self._connect is None):
             self._backlog_bytes = 0
         self._is_idle = self._is_in and not self._waiting and not self._reader.pending
@@ -352,14 +365,14 @@ class MqttConnection:
         self._exchanges.in_flight_max = min(packet.properties.receive_maximum or IN_FLIGHT_MAX, RECEIVE_WINDOW)
         self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
         # Each connection gets a new instance, so its publications are not mistaken for an earlier one's duplicates.
-        instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
+        instance = self._instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
         client_id = packet.client_id
         if not client_id:
             client_id = self._assigned = f"mqtt-{instance:x}"
         user = packet.username or ""
         link.client_id = f"/{shortened(client_id, CLIENT_ID_BYTES - 1)}" if self._has_users else shortened(client_id)
         link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
-        asked_s = packet.properties.session_expiry_interval or 0
+        asked_s = self._asked_expiry_s = packet.properties.session_expiry_interval or 0
         self._expiry_s = (
             min(asked_s, self._settings.expiry_s_max) if packet.version == 5 else self._settings.expiry_s_max
         )
@@ -388,7 +401,7 @@ class MqttConnection:
         """Handle the client's DISCONNECT."""
         assert self._connect is not None, "DISCONNECT before CONNECT"
         expires_s = packet.properties.session_expiry_interval
-        if expires_s and not self._connect.properties.session_expiry_interval:
+        if expires_s and not self._asked_expiry_s:
             raise protocol_error("DISCONNECT keeps a session that CONNECT did not")  # 3.14.2.2.2
         if expires_s is not None:
             self._expiry_s = min(expires_s, self._settings.expiry_s_max)
@@ -462,8 +475,8 @@ class MqttConnection:
             self.link.log("messages dropped", f"{frame.notifications} did not fit in the client's queue")
         elif isinstance(frame, KeptIdentifiers):
             self._identifiers = frame
-            self._subscribing.closed = dict.fromkeys(frame.closed)
-            self._resumed += frame.closed.items()
+            self._subscribing.closed = dict.fromkeys(frame.closed) or NO_DICT
+            self._resumed = [*self._resumed, *frame.closed.items()]
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
         elif isinstance(frame, Welcome):
@@ -471,6 +484,7 @@ class MqttConnection:
             self._see_welcomed()
         elif isinstance(frame, Held):
             for number, text, _ in frame.subscriptions:
+                self._resumed = self._resumed or []
                 self._resumed.append((number, text))
             self._listed -= len(frame.subscriptions)
             self._see_welcomed()
@@ -506,33 +520,32 @@ class MqttConnection:
 
     def _welcome(self, frame: Welcome) -> None:
         assert self._connect is not None, "Welcome before Hello"
-        assert self.hello is not None, "Welcome before Hello"
+        assert self._instance is not None, "Welcome before Hello"
         self._is_in = True
-        # Do not keep the password in memory while the connection lasts.
-        self._connect = msgspec.structs.replace(self._connect, password=None)
-        self.hello = msgspec.structs.replace(self.hello, password="")
+        # Keep neither the password nor what is no longer needed in memory while the connection lasts.
+        will, self.hello = self._connect.will, None
+        self._connect = msgspec.structs.replace(self._connect, password=None, will=None, properties=NO_PROPERTIES)
         present = frame.resumed and self._resumes
         if not present:
             self._subscribing.clear(number for number, _ in self._resumed)
-        self._resumed.clear()
+        self._resumed = NO_LIST
         self.link.client_id = frame.client_id or self.link.client_id
         self._payloads.client_id = self.link.client_id
         self._payloads.user = self.link.client_id.partition("/")[0] if self._has_users else ""
         self._publishing.allow(0, frame.publish_window, frame.publish_window_bytes)
-        asked_s = self._connect.properties.session_expiry_interval or 0
         properties = Properties(
             receive_maximum=link_limits.RECEIVE_MAXIMUM,
             topic_alias_maximum=link_limits.TOPIC_ALIASES,
             server_keep_alive=self._limit_keep_alive(self._connect),
             maximum_packet_size=self._settings.packet_bytes,
             assigned_client_identifier=self._assigned or None,
-            session_expiry_interval=self._expiry_s if self._expiry_s != asked_s else None,
+            session_expiry_interval=self._expiry_s if self._expiry_s != self._asked_expiry_s else None,
         )
         if not self.link.write(ConnackPacket(present, Reason.SUCCESS, properties)):
             self.link.log("connection refused", "CONNACK exceeds the client's Maximum Packet Size")
             self.link.is_over = True
         elif self.is_persistent:
-            self._keep(self.hello.instance, self._connect.will, present=present)
+            self._keep(self._instance, will, present=present)
 
     def _limit_keep_alive(self, connect: ConnectPacket) -> int | None:
         """Cap an MQTT 5 client's keep-alive at the configured maximum. Return the new value, or None if unchanged."""
@@ -612,7 +625,7 @@ class MqttConnection:
 
     def will_frames(self) -> list[ClientFrame]:
         """Return the frames that publish the client's will; none if the client disconnected cleanly."""
-        return [] if self.hello is None else self._publishing.take_will(self.hello.instance)
+        return [] if self._instance is None else self._publishing.take_will(self._instance)
 
     def goodbye(self) -> Goodbye:
         """Return the frame that ends the connection and either keeps or ends the session."""

@@ -47,6 +47,8 @@ class Delivering:
     A notification is identified by its position in a persistent session. In other sessions the position is always 1.
     """
 
+    __slots__ = ("_exchanges", "_link", "_subscribing")
+
     def __init__(self, link: MqttLink, subscribing: Subscribing, exchanges: Exchanges) -> None:
         self._link = link
         self._subscribing = subscribing

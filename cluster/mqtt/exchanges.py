@@ -17,6 +17,7 @@ from zlib import crc32
 
 import msgspec
 
+from cluster.empty import NO_DEQUE, NO_DICT, NO_LIST
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PlainQos1, PublishPacket, PubrelPacket
@@ -58,33 +59,38 @@ class _OpenNotification(msgspec.Struct):
 class Exchanges:
     """Sends PUBLISH packets to one client, and tracks their QoS 1 and 2 handshakes (exchanges)."""
 
+    __slots__ = (
+        "_alias_bytes", "_aliases", "_blocked", "_consumed", "_done", "_earlier", "_freed", "_in_flight", "_last_id",
+        "_link", "_sent", "_unstored", "_waiting", "aliases_max", "in_flight_max", "is_held", "is_persistent",
+    )  # fmt: skip
+
     def __init__(self, link: MqttLink) -> None:
         self._link = link
         self.in_flight_max = IN_FLIGHT_MAX
         self.aliases_max = 0
         self.is_persistent = self.is_held = False
-        self._aliases: dict[str, int] = {}
+        self._aliases: dict[str, int] = NO_DICT
         self._alias_bytes = 0
-        self._sent: dict[int, SentMessage] = {}
+        self._sent: dict[int, SentMessage] = NO_DICT
         """The state of every packet identifier in use."""
-        self._in_flight: dict[int, _OpenNotification] = {}
+        self._in_flight: dict[int, _OpenNotification] = NO_DICT
         """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
-        self._earlier: dict[int, dict[int, int]] = {}
+        self._earlier: dict[int, dict[int, int]] = NO_DICT
         """The packet identifiers that earlier connections used for each notification, by queue position.
 
         A notification can be sent as several PUBLISH packets. The inner key distinguishes these copies.
         """
-        self._waiting: deque[tuple[PublishPacket, int, _OpenNotification, int]] = deque()
+        self._waiting: deque[tuple[PublishPacket, int, _OpenNotification, int]] = NO_DEQUE
         """PUBLISH packets that are held back because the client's Receive Maximum is reached.
 
         Each entry is (packet, id of this copy of the notification, notification, time of queueing in µs).
         """
-        self._done: list[int] = []
+        self._done: list[int] = NO_LIST
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
-        self._freed: list[int] = []
-        self._unstored: dict[int, SentMessage | None] = {}
+        self._freed: list[int] = NO_LIST
+        self._unstored: dict[int, SentMessage | None] = NO_DICT
         """Changes to the packet identifiers' state that have not yet been sent to the connection point for storage."""
-        self._blocked: dict[int, list[bytes]] = {}
+        self._blocked: dict[int, list[bytes]] = NO_DICT
         """Outgoing packets that wait for a disk write, by the number of the write request.
 
         The key is 0 if the write has not been requested yet.
@@ -96,7 +102,8 @@ class Exchanges:
 
         `gone` has the queue positions of the notifications that will not be redelivered.
         """
-        self._sent.update(sent)
+        if sent:
+            self._sent, self._earlier = self._sent | dict(sent), self._earlier or {}
         for packet_id, one in sent.items():
             self._earlier.setdefault(one.position, {})[one.copy] = packet_id
         for position in gone:
@@ -124,6 +131,7 @@ class Exchanges:
                 packet = msgspec.structs.replace(packet, qos=qos, duplicate=True, packet_id=earlier.pop(copy))
             if packet.qos:
                 notification.unfinished += 1
+                self._waiting = self._waiting or deque()
                 self._waiting.append((packet, copy, notification, self._link.now_us))
             else:
                 self.write(packet)
@@ -149,6 +157,7 @@ class Exchanges:
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
         """Send already encoded QoS 0 packets, one for each notification."""
         self._write_in_order(packets)
+        self._done = self._done or []
         self._done += positions
 
     @property
@@ -159,9 +168,13 @@ class Exchanges:
     def send_plain_qos_1(self, position: int, packet: PlainQos1) -> None:
         """Send a notification's only packet, which is already encoded. `has_capacity` must be true."""
         packet_id = self._new_identifier(position)
-        self._in_flight[packet_id] = _OpenNotification(position)
+        self._begin(packet_id, _OpenNotification(position))
         self._record(packet_id, SentMessage(position, packet.copy, _PUBACK))
         self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
+
+    def _begin(self, packet_id: int, notification: _OpenNotification) -> None:
+        self._in_flight = self._in_flight or {}
+        self._in_flight[packet_id] = notification
 
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
         """Finish the QoS handshakes that an earlier connection left open, without resending their PUBLISH.
@@ -171,7 +184,7 @@ class Exchanges:
         for packet_id in earlier.values():
             if self._sent[packet_id].due in _QOS_2_ANSWERS:
                 notification.unfinished += 1
-                self._in_flight[packet_id] = notification
+                self._begin(packet_id, notification)
                 self._release(packet_id)
             else:
                 notification.packet_ids.append(packet_id)
@@ -188,10 +201,11 @@ class Exchanges:
                 left = msgspec.structs.replace(packet.properties, message_expiry_interval=max(expires_s - waited_s, 0))
                 packet = msgspec.structs.replace(packet, properties=left)
             packet_id = packet.packet_id or self._new_identifier(notification.position)
-            self._in_flight[packet_id] = notification
+            self._begin(packet_id, notification)
             self._record(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
             if not self.write(msgspec.structs.replace(packet, packet_id=packet_id)):
                 self._complete(packet_id)
+        self._waiting = self._waiting or NO_DEQUE
 
     def _new_identifier(self, position: int) -> int:
         """Return a free packet identifier. In a persistent session, the search starts from the queue position.
@@ -223,6 +237,7 @@ class Exchanges:
             link.log("message not delivered", text)
             return False
         if alias is not None and not known:
+            self._aliases = self._aliases or {}
             self._aliases[packet.topic] = alias
             self._alias_bytes += len(packet.topic.encode()) + _ALIAS_OVERHEAD_BYTES
         self._write_in_order(data)
@@ -258,6 +273,7 @@ class Exchanges:
 
     def _complete(self, packet_id: int) -> None:
         notification = self._in_flight.pop(packet_id)
+        self._in_flight = self._in_flight or NO_DICT
         if self.is_persistent and len(self._sent) <= STORED:
             # The notification can be redelivered until it is settled, and this copy must be skipped then.
             sent = self._sent[packet_id]
@@ -270,6 +286,7 @@ class Exchanges:
     def _count_down(self, notification: _OpenNotification) -> None:
         notification.unfinished -= 1
         if not notification.unfinished:
+            self._done, self._freed = self._done or [], self._freed or []
             self._done.append(notification.position)
             self._freed += notification.packet_ids
 
@@ -279,11 +296,15 @@ class Exchanges:
         """Record the state of an outgoing QoS 1 or 2 handshake. None frees its packet identifier."""
         if sent is None:
             del self._sent[packet_id]
+            self._sent = self._sent or NO_DICT
         else:
+            self._sent = self._sent or {}
             self._sent[packet_id] = sent
         if self.is_persistent:
+            self._unstored = self._unstored or {}
             self._unstored[packet_id] = sent
             if sent is not None and sent.due in _QOS_2_ANSWERS:
+                self._blocked = self._blocked or {}
                 self._blocked.setdefault(0, [])
 
     def flush(self) -> None:
@@ -291,7 +312,7 @@ class Exchanges:
         if self._done and not self.is_held:
             self._settle()
         if self._unstored:
-            changes, self._unstored = list(self._unstored.items()), {}
+            changes, self._unstored = list(self._unstored.items()), NO_DICT
             for first in range(0, len(changes), CHANGES_PER_FRAME):
                 request = 0
                 if first + CHANGES_PER_FRAME >= len(changes) and 0 in self._blocked:
@@ -300,7 +321,7 @@ class Exchanges:
                 self._link.to_broker.append(KeepIdentifiers(request, dict(changes[first : first + CHANGES_PER_FRAME])))
 
     def _settle(self) -> None:
-        done, self._done = list(filter(None, self._done)), []
+        done, self._done = list(filter(None, self._done)), NO_LIST
         if self.is_persistent and done:
             self._link.to_broker.append(Settle(struct.pack(f"<{len(done)}Q", *done), b""))
         elif done:
@@ -311,6 +332,7 @@ class Exchanges:
             frames.append(Consumed(self._consumed))
         while self._freed:
             self._record(self._freed.pop(), None)
+        self._freed = NO_LIST
 
     def stored(self, request: int) -> None:
         """Write any packets that were waiting for this storage request."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.empty import NO_LIST
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import NO_PROPERTIES, DisconnectPacket, Packet, PingreqPacket, PingrespPacket, Properties
@@ -63,6 +64,11 @@ class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
 class MqttLink:
     """The output buffers and negotiated settings of one MQTT connection."""
 
+    __slots__ = (
+        "_requests", "client_id", "explains", "is_bridge", "is_over", "limit", "now_us", "separate_copies", "to_broker",
+        "to_client", "to_log", "version", "wants_metrics",
+    )  # fmt: skip
+
     def __init__(self) -> None:
         self.version = 0
         self.client_id = ""
@@ -79,7 +85,7 @@ class MqttLink:
         self.wants_metrics = self.separate_copies = False
         self.is_bridge = False
         """The client is another broker, which needs No Local and Retain As Published on all subscriptions."""
-        self.to_log: list[tuple[str, str]] = []
+        self.to_log: list[tuple[str, str]] = NO_LIST
         """Lines for the operator's log, as (what happened, reason)."""
         self._requests = 0
 
@@ -110,6 +116,7 @@ class MqttLink:
 
     def log(self, outcome: str, reason: str) -> None:
         """Buffer a line for the operator's log, since a client before MQTT 5 cannot be sent a reason."""
+        self.to_log = self.to_log or []
         self.to_log.append((outcome, reason))
 
     def end(self, reason: Reason, text: str) -> None:

@@ -17,6 +17,7 @@ from hashlib import sha256
 
 import msgspec
 
+from cluster.empty import NO_DICT, NO_SET
 from cluster.errors import NotPermittedError
 from cluster.mqtt.encoding import encode_plain_puback
 from cluster.mqtt.link import MqttLink, MqttSettings
@@ -101,6 +102,12 @@ class _Unanswered(msgspec.Struct, gc=False):
 class MqttPublishing:
     """Converts one client's incoming PUBLISH packets to publications, and acknowledges them."""
 
+    __slots__ = (
+        "_acknowledged", "_clearing", "_deletions", "_in_flight_bytes", "_link", "_next", "_outcomes", "_packed",
+        "_payloads", "_repeating", "_settings", "_sizes", "_to_be_released", "_topics", "_unanswered", "_will",
+        "_window_bytes", "_window_upto", "receipts",
+    )  # fmt: skip
+
     def __init__(self, link: MqttLink, settings: MqttSettings, payloads: PayloadReader) -> None:
         self._link = link
         self._settings = settings
@@ -109,18 +116,18 @@ class MqttPublishing:
         self._window_upto = self._window_bytes = 0
         self._acknowledged = 0
         self._unanswered: list[_Unanswered] = []
-        self._outcomes: dict[int, tuple[Reason, str]] = {}
+        self._outcomes: dict[int, tuple[Reason, str]] = NO_DICT
         """Error codes and texts, by sequence, for replies that wait for earlier ones."""
-        self._clearing: dict[int, str] = {}
+        self._clearing: dict[int, str] = NO_DICT
         """The topic of each pending Unpublish request that removes a retained message."""
-        self._deletions: set[int] = set()
+        self._deletions: set[int] = NO_SET
         """The sequence numbers of the unacknowledged publications that are empty retained messages."""
         self._in_flight_bytes = 0
         self._sizes: list[int] = []
         """The size of each unacknowledged publication, in order. Only a split message's last reading has one."""
         self._topics: list[str] = []
         """The topic of each unacknowledged publication, in order, for the log. Likewise, or else ""."""
-        self._to_be_released: dict[int, bool] = {}
+        self._to_be_released: dict[int, bool] = NO_DICT
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None
         self._repeating: tuple[int, int] | None = None
@@ -243,6 +250,7 @@ class MqttPublishing:
     def _clear(self, key: str, topic: str, sequence: int) -> int:
         """Request the removal of a retained message, and return the request's number."""
         request = self._link.new_request()
+        self._clearing, self._deletions = self._clearing or {}, self._deletions or set()
         self._clearing[request] = topic
         self._deletions.add(sequence)
         self._link.to_broker.append(Unpublish(request, None, 0, key))
@@ -254,6 +262,7 @@ class MqttPublishing:
         if packet.qos:
             self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, clearing, refusal))
         if packet.qos == 2:
+            self._to_be_released = self._to_be_released or {}
             self._to_be_released[packet.packet_id] = False
 
     def _repeat(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
@@ -266,6 +275,7 @@ class MqttPublishing:
             self._await_answer(packet, 0)
             self._answer()
             return
+        self._to_be_released = self._to_be_released or {}
         self._to_be_released[packet.packet_id] = False
         self._repeating = self._link.new_request(), packet.packet_id
         again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
@@ -336,11 +346,13 @@ class MqttPublishing:
                 while topics.get(sequence) == "":  # a split message is reported once, under its last reading
                     sequence += 1
                 refused = text.startswith("permission")
+                self._outcomes = self._outcomes or {}
                 self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
                 outcome = "empty message not delivered" if sequence in self._deletions else "publication refused"
                 self._log(outcome, topics.get(sequence, ""), text)
         for sequence, text in frame.not_kept:
             if sequence not in self._outcomes:
+                self._outcomes = self._outcomes or {}
                 self._outcomes[sequence] = Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"
                 self._log("publication not retained", topics.get(sequence, ""), text)
 
@@ -368,6 +380,7 @@ class MqttPublishing:
                 one.has_deleted = has_deleted
                 if refusal:
                     outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
+                    self._outcomes = self._outcomes or {}
                     self._outcomes.setdefault(one.sequence, outcome)
         self._answer()
 

@@ -8,6 +8,7 @@ A protocol violation does not raise an exception. Instead, the last item returne
 
 from __future__ import annotations
 
+from cluster.empty import NO_DICT
 from cluster.mqtt.decoding import decode, protocol_of
 from cluster.mqtt.fields import text_of
 from cluster.mqtt.packets import (
@@ -41,18 +42,21 @@ _PUBLISH_FLAGS: dict[int, tuple[int, bool, bool]] = {
 }
 """(qos, retain, duplicate) for each valid first byte of a PUBLISH."""
 
-_KNOWN_TOPICS = 50_000
+_KNOWN_BYTES = 40 << 20
+"""Enough for 200,000 topics of 25 bytes. A fleet with more topics than fit never finds its own."""
+_ENTRY_BYTES = 150
 _KNOWN_TOPIC_BYTES = 256
 
 
 class KnownTopics:
     """A cache of validated topic names, keyed by their bytes, that all connections of a process can share.
 
-    It holds names of up to 256 bytes, and is cleared when it reaches 50,000 entries.
+    It holds names of up to 256 bytes, and is cleared when it takes _KNOWN_BYTES.
     """
 
     def __init__(self) -> None:
         self.names: dict[bytes, str] = {}
+        self._bytes = 0
 
     def check(self, name: bytes) -> str:
         """Decode and cache a topic name. Raises ViolationError if it is invalid [3.3.2-2, 4.7.3-1]."""
@@ -60,8 +64,10 @@ class KnownTopics:
         if "+" in text or "#" in text:
             raise malformed("a publication's topic holds a wildcard")
         if text and len(name) <= _KNOWN_TOPIC_BYTES:
-            if len(self.names) >= _KNOWN_TOPICS:
+            if self._bytes >= _KNOWN_BYTES:
                 self.names.clear()
+                self._bytes = 0
+            self._bytes += 0 if name in self.names else _ENTRY_BYTES + 2 * len(name)
             self.names[name] = text
         return text
 
@@ -76,6 +82,11 @@ class PacketReader:
         version: A client passes its version. A server passes 0, and learns the version from CONNECT.
         subscriptions: How many subscriptions the client may have.
     """
+
+    __slots__ = (
+        "_aliases", "_allowed", "_broken", "_filters_max", "_needed", "_rest", "_topics", "connect_bytes",
+        "packet_bytes", "topic_aliases", "version",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -94,7 +105,7 @@ class PacketReader:
         self.version = version
         self._allowed = _TO_CLIENT if version else _TO_SERVER
         self._topics = topics if topics is not None else KnownTopics()
-        self._aliases: dict[int, str] = {}
+        self._aliases: dict[int, str] = NO_DICT
         self._rest = bytearray()  # the incomplete packet; always shorter than _needed
         self._needed = 0
         self._broken = False
@@ -203,6 +214,7 @@ class PacketReader:
             return topic
         check_alias(alias, self.topic_aliases)
         if topic:
+            self._aliases = self._aliases or {}
             self._aliases[alias] = topic
             return topic
         known = self._aliases.get(alias)

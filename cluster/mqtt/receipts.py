@@ -17,6 +17,7 @@ from zlib import crc32
 
 import msgspec
 
+from cluster.empty import NO_DICT, NO_SET
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PubcompPacket, PublishPacket
 from cluster.wire.frames import KeepIdentifiers
@@ -29,13 +30,15 @@ STORED = 4096
 class Receipts:
     """The stored packet identifiers of incoming QoS 2 messages. `instance` identifies the current connection."""
 
+    __slots__ = ("_instance", "_link", "_received", "_releasing", "_retained")
+
     def __init__(self, link: MqttLink, instance: int, received: Mapping[int, ReceivedMessage]) -> None:
         self._link = link
         self._instance = instance
-        self._received = dict(received)
-        self._releasing: dict[int, int] = {}
+        self._received = dict(received) or NO_DICT
+        self._releasing: dict[int, int] = NO_DICT
         """For each pending deletion request, the packet identifier whose PUBCOMP waits for it."""
-        self._retained: set[int] = set()
+        self._retained: set[int] = NO_SET
         """Packet identifiers of retained messages whose acknowledgement is still to be stored."""
 
     def find(self, packet: PublishPacket) -> ReceivedMessage | None:
@@ -53,6 +56,7 @@ class Receipts:
         if len(self._received) >= STORED:
             self.remove(next(iter(self._received)))
         received = ReceivedMessage(self._instance, sequence, _checksum(packet), readings=readings)
+        self._received = self._received or {}
         self._received[packet.packet_id] = received
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
@@ -62,6 +66,7 @@ class Receipts:
         Does nothing for a message without the retain flag.
         """
         if packet.retain:
+            self._retained = self._retained or set()
             self._retained.add(packet.packet_id)
 
     def acknowledged(self, packet_id: int) -> None:
@@ -82,6 +87,7 @@ class Receipts:
         """Handle a PUBREL. A repeated PUBREL, or one for an unknown identifier, causes no disk write."""
         if packet_id in self._received:
             request = self._link.new_request()
+            self._releasing = self._releasing or {}
             self._releasing[request] = packet_id
             self.remove(packet_id, request)
         elif packet_id not in self._releasing.values():

@@ -19,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.empty import NO_DICT
 from cluster.errors import FilterError, FilterNotPermittedError
 from cluster.language.limits import WIDEST_LIMITS, FilterLimits
 from cluster.language.printer import text_of
@@ -124,6 +125,11 @@ class _Answer(msgspec.Struct, eq=False):
 class Subscribing:
     """The subscriptions of one MQTT client."""
 
+    __slots__ = (
+        "_asked", "_budget", "_closing", "_link", "_next", "_seconds", "_settings", "_unfinished", "by_number",
+        "by_text", "closed", "flags", "is_persistent",
+    )  # fmt: skip
+
     def __init__(self, link: MqttLink, settings: MqttSettings) -> None:
         self._link = link
         self._settings = settings
@@ -135,16 +141,16 @@ class Subscribing:
         """Every subscription that a notification may refer to, including those being closed."""
         self.by_text: dict[str, MqttSubscription] = {}
         """The current subscriptions, by the topic filter text that the client sent."""
-        self.closed: dict[int, MqttSubscription | None] = {}
+        self.closed: dict[int, MqttSubscription | None] = NO_DICT
         """Closed subscriptions of a resumed session, for which only retransmissions are sent; None until parsed."""
-        self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = {}
+        self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = NO_DICT
         """For each pending request: its SUBACK or UNSUBACK, its index there, and the subscription being opened."""
-        self._seconds: dict[str, int] = {}
+        self._seconds: dict[str, int] = NO_DICT
         """The numbers of the temporary subscriptions that fetch retained messages, by topic filter text.
 
         One is opened when the client subscribes again to a topic filter that it already has.
         """
-        self._closing: dict[int, int] = {}
+        self._closing: dict[int, int] = NO_DICT
         self._unfinished: _Answer | None = None
         """The pending SUBACK of a SUBSCRIBE whose topic filters are only partly parsed."""
 
@@ -250,6 +256,7 @@ class Subscribing:
         if retained or former.asked != asked:
             self._close(self._seconds.pop(asked.text, None))
         if retained:
+            self._seconds = self._seconds or {}
             number = self._seconds[asked.text] = self._new_number(is_second=True)
             former.metrics = None
             carried.is_second = True
@@ -276,6 +283,7 @@ class Subscribing:
         self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
         request = self._link.new_request()
         answer.missing += 1
+        self._asked = self._asked or {}
         self._asked[request] = answer, len(answer.reasons) - 1, held
         text = "not true and " * asked.is_flag + text_of(asked.filter)
         if self.is_persistent:
@@ -326,11 +334,14 @@ class Subscribing:
         if number is None:
             return
         request = self._link.new_request()
+        self._closing = self._closing or {}
         self._closing[request] = number
         if (held := self.by_number.get(number)) is not None and held.is_open and not held.since_us:
+            self.closed = self.closed or {}
             self.closed[number] = held  # an earlier connection opened it, so retransmissions may still be due
         if answer is not None:
             answer.missing += 1
+            self._asked = self._asked or {}
             self._asked[request] = answer, 0, None
         self._link.to_broker.append(Unsubscribe(request, number))
 
@@ -342,6 +353,7 @@ class Subscribing:
             self.by_number.pop(closed, None)
             self.flags.close(closed)
         answer, _, held = self._asked.pop(request, (None, 0, None))
+        self._asked, self._closing = self._asked or NO_DICT, self._closing or NO_DICT
         if held is not None:
             held.since_us, held.is_open, held.former = self._link.now_us, True, None
             self._announce(held)
@@ -407,6 +419,7 @@ class Subscribing:
             self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
             if carried.is_second or asked.text in self.by_text:
                 self._close(self._seconds.get(asked.text))
+                self._seconds = self._seconds or {}
                 self._seconds[asked.text] = number
             else:
                 self.by_text[asked.text] = held

@@ -7,6 +7,7 @@ permission to receive, and exists only so that a persistent session stores it.
 
 from __future__ import annotations
 
+from cluster.empty import NO_DICT
 from cluster.language.printer import literal_text
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import Properties, PublishPacket
@@ -17,10 +18,12 @@ from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, Unadv
 class WantedFlags:
     """The sources of one MQTT client. Each has the number of its subscription."""
 
+    __slots__ = ("_flags", "_link", "_version")
+
     def __init__(self, link: MqttLink) -> None:
         self._link = link
         self._version = 0
-        self._flags: dict[int, tuple[int, PublishPacket, bool]] = {}
+        self._flags: dict[int, tuple[int, PublishPacket, bool]] = NO_DICT
         """For each source: its version, its last packet (at first without a payload), and Retain As Published."""
 
     def open(self, number: int, topic: str, identifier: int, *, retain_as_published: bool) -> None:
@@ -28,6 +31,7 @@ class WantedFlags:
         self._version += 1
         properties = Properties(subscription_identifier=(identifier,) if identifier else ())
         packet = PublishPacket(topic, b"", 0, True, properties=properties)
+        self._flags = self._flags or {}
         self._flags[number] = self._version, packet, retain_as_published
         filter = f"topic == {literal_text(topic.removeprefix(WANTED_TOPICS))}"
         # There is no lease: the device notices a lost connection by its keep-alive.

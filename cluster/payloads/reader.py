@@ -51,7 +51,7 @@ from cluster.payloads.unread import NO_ROOT, NO_VALUES, TOO_LARGE, UNKNOWN_ALIAS
 
 PUBLICATION_BYTES: Final = 1 << 20
 
-_KNOWN_TOPICS = 50_000
+_KNOWN_TOPICS = 200_000
 _KNOWN_TOPIC_LENGTH: Final = 256
 _WORD_BYTES: Final = 16
 _LITERALS: Final = (b"true", b"false", b"null")

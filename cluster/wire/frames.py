@@ -296,6 +296,10 @@ class Progress(Frame, frozen=True, array_like=True, tag=34, gc=False):
     """All readings that the other broker accepted before this Unix time, by its clock, have been acknowledged."""
 
 
+LAST_GOODBYE = -1
+"""A `Goodbye.expires_s` that acts like 0, and also promises that the client's instance will never publish again."""
+
+
 class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
     """Close the connection cleanly. Everything that the client has published is still delivered."""
 

@@ -68,3 +68,5 @@ class MqttState(msgspec.Struct, array_like=True):
     """
     closed: dict[int, str] = {}
     """The filters of closed subscriptions that still have unacknowledged messages, by subscription number."""
+    instance: int | None = None
+    """The instance of the session's latest MQTT connection."""

@@ -19,6 +19,8 @@ Key = tuple[str, int]
 class Ranges:
     """A set of integers stored as sorted, inclusive (first, last) ranges that neither overlap nor touch."""
 
+    __slots__ = ("_first", "_last")
+
     def __init__(self, ranges: Iterable[tuple[int, int]] = ()) -> None:
         self._first: list[int] = []
         self._last: list[int] = []
@@ -178,7 +180,11 @@ class Watermarks:
         for at, run in enumerate(runs):
             end = bisect_right(run_of, at, begin)
             if end > begin:
-                duplicates.update(range(begin, bisect_right(sequences, self.upto(run[:2]), begin, end)))
-                self.take((run,), (sequences[end - 1],))
+                key = run[:2]
+                if sequences[begin] <= (upto := self._upto.get(key, 0)):
+                    duplicates.update(range(begin, bisect_right(sequences, upto, begin, end)))
+                    self.take((run,), (sequences[end - 1],))
+                else:
+                    self.raise_to(key, sequences[end - 1])
             begin = end
         return duplicates

@@ -41,6 +41,7 @@ from cluster.client.core.unread import Unread
 from cluster.errors import CodecError, ConnectionLostError, RefusedError, SessionError
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.frames import (
+    LAST_GOODBYE,
     RECONNECT_CODES,
     VERSION,
     Acknowledged,
@@ -128,6 +129,8 @@ class ClientProtocol:
         self._asked_id = client_id
         self._renews_password = renews_password
         self.instance = instance
+        self.is_last_connection = False
+        """Whether nothing but this connection can ever publish with the instance, so that its state can be deleted."""
         self.state: State = "no connection"
         self.publishing = Publishing(first_sequence)
         self.requests = Requests()
@@ -217,6 +220,7 @@ class ClientProtocol:
         if self.state == "no connection":
             return
         self.state = "no connection"
+        self.is_last_connection = False  # a copy of a publication may still be on its way from the old connection
         self._output.clear()
         self.asked = []
         self.publishing.disconnected()
@@ -234,7 +238,8 @@ class ClientProtocol:
         """Queue the last acknowledgements and the Goodbye frame. `end_session` also deletes the durable session."""
         if self.state == "open":
             self._report(self._output)
-            self._output = [*self.take_output(), encode_frame(Goodbye(end_session))]
+            goodbye = Goodbye(end_session, LAST_GOODBYE if self.is_last_connection else 0)
+            self._output = [*self.take_output(), encode_frame(goodbye)]
             self.state = "leaving"
 
     def abandon(self) -> tuple[list[Offer], list[Request]]:
@@ -566,6 +571,7 @@ class ClientProtocol:
         # left from the previous migration
         unwritten = [frame for frame in self._output if frame in _MOVE_OVER.values()]
         self.former = FormerSession(self._reader, self.delivery, unwritten)
+        self.is_last_connection = False
         self.connection_lost()
         return self.former
 

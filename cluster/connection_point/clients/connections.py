@@ -309,6 +309,7 @@ class Connections:
             elif session is not None and session.holds:
                 if session.stalled_ms is None:
                     session.stalled_ms = now_ms
+                    self._table.stalled[session.key & SESSION_MASK] = session
                 elif now_ms - session.stalled_ms > self._stall_ms(session):
                     bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
             if bye is not None:

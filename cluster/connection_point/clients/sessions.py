@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache, partial
 
 from cluster.config import Config
 from cluster.connection_point.delivery.queue.outbox import Outbox
@@ -22,6 +23,8 @@ from cluster.view.routing import access_point_of
 from cluster.wire import columns, frames
 
 SESSIONS_PER_INCARNATION = 1 << 20
+
+_access_point = cache(partial(Peer, ACCESS_POINT))  # so that the sessions share these objects
 
 
 class Sessions:
@@ -70,7 +73,7 @@ class Sessions:
             hello.client_id,
             key,
             hello.instance,
-            Peer(ACCESS_POINT, access_point_of(self._membership.view, key)),
+            _access_point(access_point_of(self._membership.view, key)),
             self.outbox(window),
             publications=ClientPublications(key),
         )

@@ -171,7 +171,7 @@ class NotificationIntake:
             chunk = session.guard.admitted(chunk)
         if session.durable is not None and len(chunk):
             self._save_watermarks(chunk)  # even if nothing is queued: a rule often consumes a reading silently
-            session.durable.received_from(run[:2] for run in chunk.runs)
+            session.durable.received_from(run[0] for run in chunk.runs)
         elif session.folds:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
         if is_addressed and len(chunk):

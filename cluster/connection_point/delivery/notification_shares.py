@@ -7,13 +7,13 @@ with numpy, for all sessions at once. Most messages are small and are split in p
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import repeat
+from itertools import accumulate, repeat
 
 import numpy as np
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.messages import Deliver
-from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, starts, u32, u64, unpack
+from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, u32, u64, unpack
 
 MANY = 128
 MANY_EACH = 4
@@ -114,31 +114,32 @@ def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
 
 def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
     publication = u32(message.publication).astype(np.intp)
-    counts = u32(message.notifications)
-    bounds = starts(counts)
-    hits = np.add.reduceat(u32(message.matches), bounds[:-1]).tolist()
+    # Every connection point pays this for every batch, however few its sessions, so small columns avoid numpy.
+    bounds = [0, *accumulate(unpack(UINT32, message.notifications))]
+    begins = np.array(bounds[:-1], np.intp)
+    hits = np.add.reduceat(u32(message.matches), begins, dtype=U32).tolist()
     sequence = u64(message.sequence).take(publication).tobytes()
     lengths = u32(message.lengths).take(publication).tobytes()
     payloads = pick(message.payload, message.lengths, publication)
     if len(names) == 1:
-        run, used, run_bounds = bytes(len(lengths)), [0] * len(counts), list(range(len(bounds)))
+        run, used, run_bounds = bytes(len(lengths)), [0] * len(hits), list(range(len(bounds)))
     else:
         # A chunk lists only its own runs, renumbered from 0 in their original order.
         run_of = u32(message.run).take(publication)
         is_new = np.empty(len(run_of), np.bool_)
         is_new[1:] = run_of[1:] != run_of[:-1]
-        is_new[bounds[:-1]] = True
+        is_new[begins] = True
         ranks = is_new.cumsum(dtype=U32)
-        firsts = ranks[bounds[:-1]]
-        run, used = (ranks - firsts.repeat(counts)).tobytes(), run_of[is_new].tolist()
+        firsts = ranks[begins]
+        run, used = (ranks - firsts.repeat(u32(message.notifications))).tobytes(), run_of[is_new].tolist()
         run_bounds = [*(firsts - 1).tolist(), len(used)]
     places = memoryview(message.publication).cast("I")
     begin = first = 0
-    for at, (number, end) in enumerate(zip(unpack(UINT32, message.sessions), bounds[1:].tolist(), strict=True)):
+    for at, (number, end) in enumerate(zip(unpack(UINT32, message.sessions), bounds[1:], strict=True)):
         last = first + 4 * hits[at]
         own = used[run_bounds[at] : run_bounds[at + 1]]
         chunk = Chunk(
-            [names[one] for one in own],
+            names if len(names) == 1 else [names[one] for one in own],
             run[4 * begin : 4 * end],
             sequence[8 * begin : 8 * end],
             lengths[4 * begin : 4 * end],

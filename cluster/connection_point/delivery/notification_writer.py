@@ -115,6 +115,7 @@ class NotificationWriter:
         if not self._table.touched:
             return
         touched, self._table.touched = self._table.touched, {}
+        self._table.recounted.update(touched)
         for number, session in touched.items():
             subscriptions = session.subscriptions
             if subscriptions.closed_now:

@@ -47,6 +47,7 @@ class RunTokens:
         `position` is the queue position of those notifications.
         """
         self._hold(tokens)
+        session.holds = session.holds or []
         session.holds.append((position, tokens))
         if session.connection is not None:
             self._table.holding.add(session.connection)

@@ -33,6 +33,7 @@ Each file uses only those above it:
     state                the serialised session state
     session              `DurableSession`, the facade over the files above
     resident_sessions    the durable sessions of one connection point
+    deadlines            which of them to check for expiry in each second
     durable_sessions     their lifecycle: create, restore, attach, detach, end
     operator_requests    resends dead letters, and ends the sessions of removed sinks
 """

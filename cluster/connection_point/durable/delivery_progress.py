@@ -18,6 +18,7 @@ from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.guard import Guard, fingerprint
 from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
+from cluster.empty import NO_DEQUE, NO_DICT, NO_LIST
 
 RETRY_MS, RETRY_MS_MAX = 100, 60_000
 """The initial and the maximum backoff for redelivering a notification that the client refuses.
@@ -43,6 +44,12 @@ class Freed(NamedTuple):
 class DeliveryProgress:
     """The delivery state of one durable session. `frame_bytes` is the maximum size of a Notify frame."""
 
+    __slots__ = (
+        "_config", "_connection", "_flow", "_frame_bytes", "_freed", "_freed_bytes", "_opens", "_queue", "_refused",
+        "_used", "_used_bytes", "counted", "delayed", "deliveries", "flight", "inherited", "is_open", "ready", "sent",
+        "window",
+    )  # fmt: skip
+
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
         self._queue = queue
         self._config = config
@@ -56,13 +63,13 @@ class DeliveryProgress:
         """The highest position that is known to have been sent."""
         self.inherited = 0
         """The last position that an earlier process or connection point may have sent."""
-        self.ready: deque[int] = deque()
+        self.ready: deque[int] = NO_DEQUE
         """The queue positions to send, in order. Those acknowledged or removed meanwhile are skipped."""
-        self.flight: dict[int, int] = {}
+        self.flight: dict[int, int] = NO_DICT
         """The size in bytes of each notification in flight, by position."""
-        self.delayed: dict[int, int] = {}
+        self.delayed: dict[int, int] = NO_DICT
         """The retry time in ms of each refused notification in `flight`, by position."""
-        self.deliveries: dict[int, int] = {}
+        self.deliveries: dict[int, int] = NO_DICT
         """How often each notification has been delivered to the application, by queue position.
 
         0 means that the notification may have reached only the client library. All these positions are flagged as
@@ -77,7 +84,7 @@ class DeliveryProgress:
         """
         self._used = self._used_bytes = 0  # window slots that are in flight, or settled but not yet on disk
         self._freed = self._freed_bytes = 0  # these and the next two accumulate the next `Freed`
-        self._refused: list[int] = []
+        self._refused: list[int] = NO_LIST
         self._opens = False
 
     def attach(self, window: int) -> None:
@@ -86,7 +93,7 @@ class DeliveryProgress:
         self._connection += 1
         self.is_open = False
         self._opens = True
-        self.ready = deque(self._queue.entries)
+        self.ready = deque(self._queue.entries) or NO_DEQUE
 
     def detach(self) -> list[int]:
         """End the connection, and return the positions that were in flight."""
@@ -94,11 +101,10 @@ class DeliveryProgress:
         self._connection += 1
         self.is_open = self._opens = False
         in_flight = sorted(self.flight)
-        self.flight.clear()
-        self.delayed.clear()
-        self._refused = []
+        self.flight = self.delayed = NO_DICT
+        self._refused = NO_LIST
         self._used = self._used_bytes = self._freed = self._freed_bytes = 0
-        self.ready.clear()
+        self.ready = NO_DEQUE
         return in_flight
 
     # Sending ----------------------------------------------------------------------------------------------------------
@@ -116,6 +122,11 @@ class DeliveryProgress:
         while self.ready and self.ready[0] not in self._queue.entries:
             self.ready.popleft()
         return self._queue.entries[self.ready[0]] if self.ready else None
+
+    def growing(self) -> deque[int]:
+        """Return `ready`, for the caller to add positions."""
+        self.ready = self.ready or deque()
+        return self.ready
 
     def insert(self, positions: Iterable[int]) -> None:
         """Merge positions into the send order."""
@@ -156,6 +167,7 @@ class DeliveryProgress:
             cost = entry.size
             self._used += 1
             self._used_bytes += cost
+            self.flight = self.flight or {}
             self.flight[position] = cost
             if new:
                 self.sent = position
@@ -166,6 +178,7 @@ class DeliveryProgress:
             size += cost
         if entries:
             out.append(self._batch(entries))
+        self.ready = self.ready or NO_DEQUE
         return out
 
     def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
@@ -183,6 +196,7 @@ class DeliveryProgress:
     def flag(self, position: int) -> None:
         """Record that a notification may have reached the client."""
         self.sent = max(self.sent, position)
+        self.deliveries = self.deliveries or {}
         self.deliveries.setdefault(position, 0)
         self.counted = True
 
@@ -198,6 +212,7 @@ class DeliveryProgress:
             self._retry(position)
         else:
             backoff_ms = RETRY_MS << min(deliveries - 2, 32)
+            self.delayed = self.delayed or {}
             self.delayed[position] = now_ms + min(backoff_ms, RETRY_MS_MAX)
 
     def retry_due(self, now_ms: int) -> bool:
@@ -209,6 +224,7 @@ class DeliveryProgress:
 
     def _retry(self, position: int) -> None:
         self._free(position)
+        self._refused = self._refused or []
         self._refused.append(position)
 
     def settled(self, position: int) -> None:
@@ -226,6 +242,7 @@ class DeliveryProgress:
         self.delayed.pop(position, None)
         self._freed += 1
         self._freed_bytes += self.flight.pop(position)
+        self.flight = self.flight or NO_DICT
 
     # Persistence ------------------------------------------------------------------------------------------------------
 
@@ -236,7 +253,7 @@ class DeliveryProgress:
         """
         freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens)
         self._freed = self._freed_bytes = 0
-        self._refused = []
+        self._refused = NO_LIST
         self._opens = False
         return freed
 
@@ -247,7 +264,8 @@ class DeliveryProgress:
         self._used -= freed.places
         self._used_bytes -= freed.size
         self.is_open = self.is_open or freed.opens
-        self.ready.extendleft(sorted(freed.refused, reverse=True))
+        if freed.refused:
+            self.growing().extendleft(sorted(freed.refused, reverse=True))
 
     def check(self) -> None:
         queue = self._queue

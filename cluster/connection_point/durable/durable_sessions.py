@@ -16,13 +16,14 @@ from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.shared_groups import group_member
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.deadlines import Deadlines
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.connection_point.records import Refusal, Session
+from cluster.connection_point.records import NO_OUTBOX, Refusal, Session
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
@@ -31,6 +32,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.filters import ContextFilters
 from cluster.connection_point.valid.validity import Validity
+from cluster.language.context import names_in
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -80,14 +82,15 @@ class DurableSessions:
         self._client_names = client_names
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
+        self.deadlines = Deadlines(table, resident_sessions)
         self._sessions = sessions
         self._mqtt_sessions = mqtt_sessions
         self._publication_intake = publication_intake
         self._changes = changes
         self._client_departure = client_departure
         self._validity = validity
-        self._unregistered: list[Session] = []
-        """Restored sessions whose subscriptions have not been sent to the matchers yet."""
+        self._unregistered: dict[int, Session] = {}
+        """Restored sessions, by number, whose subscriptions have not been sent to the matchers yet."""
         self._retrying: dict[int, DurableSession] = {}
         """The sessions, by number, that may have refused notifications waiting for a retry."""
 
@@ -101,7 +104,9 @@ class DurableSessions:
                 session.subscriptions.held[number] = SubscriptionChange(
                     self._changes.number(), identity, held.normal_form, group_member(session, number)
                 )
-            self._unregistered.append(session)
+            self._unregistered[durable.number] = session
+            self._mqtt_sessions.restored(durable)
+            self.deadlines.watch(durable)
 
     def detached(self, durable: DurableSession, access_point: Peer) -> Session:
         """Create and register the `Session` of a durable session that has no connection."""
@@ -111,25 +116,25 @@ class DurableSessions:
             client_key(self._membership.slot, durable.number),
             durable.instance,
             access_point,
-            self._sessions.outbox(1),
+            NO_OUTBOX,
         )
         session.make_durable(durable)
         texts = {number: held.filter for number, held in durable.subscriptions.items()}
-        session.context_filters = ContextFilters.restored(durable.context, durable.context_valid, texts)
-        # Matches for a subscription that was closed earlier may still arrive, and it could have had any number.
-        session.subscriptions.live = columns.mask_with(session.subscriptions.live, SUBSCRIPTION_MASK)
-        session.subscriptions.live[list(durable.subscriptions)] = True
-        session.subscriptions.closed_any = True
+        if any(map(names_in, texts.values())):
+            session.context_filters = ContextFilters.restored(durable.context, durable.share_context_valid(), texts)
+        for number in {0, *texts}:
+            session.subscriptions.set_live(number, number in texts)
+        session.subscriptions.closed_any = True  # matches for a subscription that was closed earlier may still arrive
         return session
 
     def awaits(self, session: Session) -> bool:
         """Return whether a restored session's subscriptions still have to be sent to the matchers."""
-        return any(one is session for one in self._unregistered)
+        return session.key & SESSION_MASK in self._unregistered
 
     def register(self) -> None:
         """Send the restored subscriptions to the matchers, unless a recovery already did. Called before any login."""
-        unregistered, self._unregistered = self._unregistered, []
-        for session in unregistered:
+        unregistered, self._unregistered = self._unregistered, {}
+        for session in unregistered.values():
             for held in list(session.subscriptions.held.values()):
                 number = held.subscription & SUBSCRIPTION_MASK
                 change = self._changes.create(
@@ -190,6 +195,7 @@ class DurableSessions:
         self._changes.update_groups(session)
         self._publication_intake.end(session)
         durable.detach(self._clock.now_ms or None)  # the time is unknown before the first tick
+        self.deadlines.watch(durable)
         self._mqtt_sessions.publish_will_if_due(durable)
         self._table.touched[durable.number] = session
 
@@ -211,7 +217,7 @@ class DurableSessions:
     def discard(self, session: Session) -> None:
         """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""
         durable = session.as_durable
-        self._unregistered = [one for one in self._unregistered if one is not session]
+        self._unregistered.pop(durable.number, None)
         del self._table.sessions[durable.number]
         self._client_names.end(session.key)
         self._table.touched.pop(durable.number, None)
@@ -280,12 +286,12 @@ class DurableSessions:
 
         A recovery sends all subscriptions itself, so `register` must not send them again.
         """
-        self._unregistered = []
+        self._unregistered = {}
 
     def publish_wills(self) -> None:
         """Publish the MQTT will messages that are due. During a recovery they stay on disk."""
         if not self._membership.recovering:
-            for durable in self._resident_sessions:
+            for durable in self.deadlines:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
     @property
@@ -299,15 +305,17 @@ class DurableSessions:
             durable.retry_due(self._clock.now_ms)
             if not durable.has_delayed:
                 del self._retrying[number]
-        if self._journal.waits_for:
+        for number, session in list(self._table.stalled.items()):
             # A waiting write stalls these clients' windows, so they must not be disconnected as slow consumers.
-            for durable in self._resident_sessions:
-                self._table.sessions[durable.number].stalled_ms = None
+            if self._journal.waits_for and session.durable is not None:
+                session.stalled_ms = None
+            if session.stalled_ms is None:
+                del self._table.stalled[number]
         self._expire()
 
     def _expire(self) -> None:
         """End the sessions that have been disconnected for too long, and those whose user was removed."""
         if self._membership.view is None:
             return  # nothing can be sent to the matchers yet
-        for durable in self._resident_sessions.expired(self._clock.now_ms, self._gate):
+        for durable in self.deadlines.expired(self._clock.now_ms, self._gate):
             self.end(self._table.sessions[durable.number])

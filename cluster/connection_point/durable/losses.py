@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.connection_point.durable.entries import OwedNotification
+from cluster.empty import NO_DICT
 from cluster.wire import columns
 from cluster.wire.frames import Dropped
 
@@ -19,10 +20,12 @@ Unreported = dict[str, tuple[int, dict[int, int]]]
 
 
 class Losses:
+    __slots__ = ("_dead", "_dropped", "_positions", "unreported")
+
     def __init__(self) -> None:
         self._dropped = self._dead = 0
-        self.unreported: Unreported = {}
-        self._positions: dict[str, list[int]] = {}
+        self.unreported: Unreported = NO_DICT
+        self._positions: dict[str, list[int]] = NO_DICT
         """For each reason, the unreported positions that the client may already have received."""
 
     def removed(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
@@ -31,12 +34,16 @@ class Losses:
             self._dead += 1
         else:
             self._dropped += 1
+        self._prepare()
         notifications, counts = self.unreported.get(reason, (0, {}))
         for number in columns.unpack(columns.UINT32, entry.numbers):
             counts[number] = counts.get(number, 0) + 1
         self.unreported[reason] = notifications + 1, counts
         if sent:
             self._positions.setdefault(reason, []).append(entry.position)
+
+    def _prepare(self) -> None:
+        self.unreported, self._positions = self.unreported or {}, self._positions or {}
 
     def take_counts(self) -> tuple[int, int]:
         """Return the numbers of quota drops and of dead letters since the last call."""
@@ -46,6 +53,7 @@ class Losses:
 
     def unwanted(self, position: int) -> None:
         """Record a notification whose subscriptions were closed after it was sent."""
+        self._prepare()
         self.unreported.setdefault(CLOSED, (0, {}))
         self._positions.setdefault(CLOSED, []).append(position)
 
@@ -60,8 +68,7 @@ class Losses:
             )
             for reason, (notifications, counts) in self.unreported.items()
         ]
-        self.unreported = {}
-        self._positions = {}
+        self.unreported = self._positions = NO_DICT
         return frames
 
 

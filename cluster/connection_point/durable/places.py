@@ -20,6 +20,7 @@ from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.valid import Key
+from cluster.empty import NO_DICT, NO_LIST
 from cluster.messages import ValidPublication
 from cluster.wire import columns
 
@@ -47,6 +48,8 @@ class ReservedPlace:
 class Places:
     """The ranges of positions that one session's queue reserves for new subscriptions' retained publications."""
 
+    __slots__ = ("_places", "_queue", "closed", "initials", "serving")
+
     def __init__(self, queue: UnsettledQueue) -> None:
         self._queue = queue
         self.serving: dict[int, Initial] = {}
@@ -56,9 +59,9 @@ class Places:
 
         It is kept after the delivery, for as long as one of those publications may arrive again as a live match.
         """
-        self.closed: list[int] = []
+        self.closed: list[int] = NO_LIST
         """The last position of each reserved range that has been closed in memory but not yet on disk."""
-        self._places: dict[int, ReservedPlace] = {}
+        self._places: dict[int, ReservedPlace] = NO_DICT
         """The reserved position ranges that are still being filled, by subscription number, in position order."""
 
     def __contains__(self, number: int) -> bool:
@@ -83,6 +86,7 @@ class Places:
     def open(self, number: int, initial: Initial) -> None:
         assert number not in self._places, f"subscription {number} is served already"
         first = self._queue.reserve(RESERVED)
+        self._places = self._places or {}
         self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
         self.serving[number] = self.initials[number] = initial
 
@@ -100,13 +104,17 @@ class Places:
             self._queue.add(OwedNotification(place.next, run, one.sequence, own, one.payload, blocks, given=True))
             positions.append(place.next)
             place.next += 1
-        self._queue.unstored.update(positions)
+        self._queue.add_unstored(positions)
         return positions
 
     def close(self, number: int) -> None:
         """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""
         place = self._places.pop(number)
         del self.serving[number]
+        if not self._places:
+            self._places = NO_DICT
+            self.serving.clear()  # frees the hash table; the session shares this dictionary
+        self.closed = self.closed or []
         self.closed.append(place.last)
         if place.next <= place.last:
             self._queue.settled.add_all(place.next, place.last)
@@ -123,7 +131,7 @@ class Places:
 
     def on_disk(self, closed: list[int]) -> None:
         """Record that the closing of these reserved ranges, given by their last positions, is on disk."""
-        self.closed = [last for last in self.closed if last not in closed]
+        self.closed = [last for last in self.closed if last not in closed] or NO_LIST
 
     def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> bool:
         """Restore the reservations of queue positions after a restart or migration.
@@ -135,6 +143,7 @@ class Places:
             held = subscriptions.get(number)
             initial = self.serving[number] = Initial(number, b"" if held is None else held.normal_form)
             initial.upto = upto
+            self._places = self._places or {}
             self._places[number] = ReservedPlace(initial, following, last)
             if held is None:
                 closed.append(number)

@@ -17,6 +17,7 @@ import msgspec
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
 from cluster.connection_point.journal import Append, Discard, Write
+from cluster.empty import NO_LIST, NO_SET
 from cluster.quota import may_take
 from cluster.users.names import sharer_of
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -33,6 +34,8 @@ class SharedUsage:
 
 class Share:
     """One session's access to the `SharedUsage`, which counts the session's bytes for its user."""
+
+    __slots__ = ("_sharer", "_usage", "is_owned")
 
     def __init__(self, usage: SharedUsage, client_id: str) -> None:
         self._usage = usage
@@ -56,6 +59,11 @@ class Share:
 
 
 class UnsettledQueue:
+    __slots__ = (
+        "_config", "_count", "_ends", "_fresh", "_number", "_share", "bytes", "discarded", "entries", "next", "settled",
+        "stored", "unstored",
+    )  # fmt: skip
+
     def __init__(self, number: int, share: Share, config: Durable) -> None:
         self._number = number
         self._share = share
@@ -66,13 +74,13 @@ class UnsettledQueue:
         self.next = 1
         self.stored = 0
         """All positions up to this one are on disk, except those in `unstored`."""
-        self.unstored: set[int] = set()
+        self.unstored: set[int] = NO_SET
         """Queue positions that were filled out of order and are not on disk yet."""
         self.settled = Ranges()
         """The acknowledged or removed positions that follow the first unacknowledged one."""
         self.discarded = 0
         """All notifications up to this position are acknowledged or removed, and deleted from disk."""
-        self._fresh: list[OwedNotification] = []
+        self._fresh: list[OwedNotification] = NO_LIST
         """The notifications that have not been passed to the journal yet."""
         self._count = self._ends = 0
 
@@ -100,7 +108,13 @@ class UnsettledQueue:
         self.bytes += size
         self._share.add(size)
         if not stored:
+            self._fresh = self._fresh or []
             self._fresh.append(entry)
+
+    def add_unstored(self, positions: Iterable[int]) -> None:
+        unstored = self.unstored or set()
+        unstored.update(positions)
+        self.unstored = unstored or NO_SET
 
     def _append(self, entry: OwedNotification, size: int) -> None:
         self._count += 1
@@ -117,6 +131,8 @@ class UnsettledQueue:
     def remove(self, position: int) -> None:
         """Remove a notification and mark its position as done (settled)."""
         size = self.entries.pop(position).size
+        if not self.entries:
+            self.entries.clear()  # frees the hash table
         self.bytes -= size
         self._share.add(-size)
         self.settled.add(position)
@@ -191,7 +207,7 @@ class UnsettledQueue:
     def appends(self) -> list[Write]:
         """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
         writes: list[Write] = []
-        fresh, self._fresh = sorted(self._fresh, key=attrgetter("position")), []
+        fresh, self._fresh = sorted(self._fresh, key=attrgetter("position")), NO_LIST
         begin = 0
         for end in range(1, len(fresh) + 1):
             if end < len(fresh) and fresh[end].position == fresh[end - 1].position + 1:
@@ -243,7 +259,7 @@ class UnsettledQueue:
         for low, high in (*settled, (following, begin - 1), *mine):
             if low <= high and high > upto:
                 self.settled.add_all(max(low, upto + 1), high)
-        self.unstored.update(entry.position for entry in self._fresh if entry.position < begin)
+        self.add_unstored(entry.position for entry in self._fresh if entry.position < begin)
         for entry in own:
             self._append(entry, entry.size)
         return own

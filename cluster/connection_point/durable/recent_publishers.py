@@ -1,8 +1,11 @@
-"""Tracks the few publishers from which a durable session has recently received publications.
+"""Tracks the publishers from which a durable session has recently received publications.
 
 A migrating session needs the watermarks (`marks.py`) of only these publishers, because no other can retransmit
 something that the session already has. Without this list, each session would take all of its connection point's
 watermarks along, and moving 5,000 devices that publish and subscribe would write 25 million rows.
+
+The list is stored with each change of the session, so it holds a three-byte *digest* of each publisher's client id. The
+session takes the watermarks of all instances with a listed digest. A collision only adds a needless watermark.
 
 A publisher stays listed for at least `durable.publisher_away_s` after its last publication and after the last recovery
 or restart. `marks.py` explains why that is long enough. To that end, time is divided into periods of that length, and
@@ -12,47 +15,82 @@ the list covers the current and the previous one. No period ends while the sessi
 from __future__ import annotations
 
 from collections.abc import Iterable
+from zlib import crc32
 
-from cluster.wire.sequences import Key
+from cluster.wire.sequences import Watermarks
 
-LISTED_MAX = 16
-"""Maximum number of publishers per period. The list is small because it is stored with each change of the session."""
+LISTED_MAX = 1000
+"""Maximum number of client ids per period. A session that has more takes all watermarks along."""
+DIGEST_BYTES = 3
+
+Mark = tuple[str, int, int]
+"""A publisher's client id, its instance, and its last sequence number."""
+
+
+def digest_of(client_id: str) -> bytes:
+    # Only the first byte has its highest bit set, so a search in joined digests cannot match across two of them.
+    return (crc32(client_id.encode()) & 0x7F7F7F | 0x800000).to_bytes(DIGEST_BYTES)
+
+
+def _split(digests: bytes) -> list[bytes]:
+    return [digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES)]
 
 
 class RecentPublishers:
-    """The publishers of the current and the previous period. A period with too many of them is None."""
+    """The publishers of the current and the previous period."""
+
+    __slots__ = ("_current", "digests", "since_ms")
 
     def __init__(self) -> None:
-        self._previous: set[Key] | None = set()
-        self._current: set[Key] | None = set()
+        self.digests: bytes | None = b""
+        """The joined digests of both periods, or None if any publisher may be a recent one."""
+        self._current: bytes | None = b""
         self.since_ms: int | None = None
         """When the current period started; None until the next tick."""
 
-    def listed(self) -> list[Key] | None:
-        """Return the recent publishers, or None if any publisher may be one."""
-        return None if self._previous is None or self._current is None else sorted(self._previous | self._current)
-
-    def add(self, publishers: Iterable[Key]) -> bool:
+    def add(self, client_ids: Iterable[str]) -> bool:
         """Record the publishers of new notifications, and return whether the session must be saved again."""
         if self._current is None:
             return False
-        count = len(self._current)
-        self._current.update(publishers)
-        if len(self._current) > LISTED_MAX:
-            self._current = None
-        return self._current is None or len(self._current) > count
+        before = self.digests
+        for digest in map(digest_of, client_ids):
+            if digest in self._current:
+                continue
+            if len(self._current) >= DIGEST_BYTES * LISTED_MAX:
+                self._current = self.digests = None
+                break
+            self._current += digest
+            if self.digests is not None and digest not in self.digests:
+                self.digests += digest
+        return self.digests is not before
 
-    def inherit(self, listed: list[Key] | None) -> None:
+    def inherit(self, digests: bytes | None) -> None:
         """Add the publishers that were saved before a restart or migration, and restart the expiry timer."""
-        is_known = listed is not None and len(listed) <= 2 * LISTED_MAX
-        self._previous = self._previous.union(listed or ()) if is_known and self._previous is not None else None
+        if digests is None or self.digests is None or len(digests) > 2 * DIGEST_BYTES * LISTED_MAX:
+            self.digests = None
+        else:
+            self.digests = b"".join(dict.fromkeys(_split(digests + self.digests)))
         self.since_ms = None
 
     def tick(self, now_ms: int, period_ms: int) -> bool:
         """Expire the oldest publishers after `period_ms`. Return whether an overflowed or unknown list has expired."""
-        was_unknown = self._previous is None
+        was_unknown = self.digests is None
         if self.since_ms is None:
             self.since_ms = now_ms
         elif now_ms - self.since_ms > period_ms:
-            self._previous, self._current, self.since_ms = self._current, set(), now_ms
-        return was_unknown and self._previous is not None
+            self.digests, self._current, self.since_ms = self._current, b"", now_ms
+        return was_unknown and self.digests is not None
+
+
+class MarksByDigest:
+    """A copy of watermarks, from which each migrating session takes its own at a cost in proportion to their number."""
+
+    def __init__(self, watermarks: Watermarks) -> None:
+        self._marks: dict[bytes, list[Mark]] = {}
+        for (client_id, instance), upto in watermarks.items():
+            if upto:
+                self._marks.setdefault(digest_of(client_id), []).append((client_id, instance, upto))
+
+    def of(self, publishers: RecentPublishers) -> list[Mark]:
+        digests = self._marks if publishers.digests is None else _split(publishers.digests)
+        return [mark for digest in digests for mark in self._marks.get(digest, ())]

@@ -1,4 +1,4 @@
-"""The registry of the durable sessions stored at this connection point, by client id, and their expiry.
+"""The registry of the durable sessions stored at this connection point, by client id.
 
 Sessions that are still moving here are listed separately, and `find` does not return them.
 """
@@ -13,7 +13,6 @@ from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
 from cluster.quota import may_take, with_reserve
-from cluster.users.gate import Gate
 from cluster.users.names import owner_of, sharer_of
 
 
@@ -31,7 +30,6 @@ class ResidentSessions:
         self._arriving: dict[str, DurableSession] = {}
         self._by_owner: Counter[str] = Counter()
         self._by_sharer: Counter[str] = Counter()
-        self._looked_ms = 0
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -42,6 +40,10 @@ class ResidentSessions:
     @property
     def client_ids(self) -> list[str]:
         return list(self._sessions)
+
+    @property
+    def publisher_away_ms(self) -> int:
+        return 1000 * self._config.durable.publisher_away_s
 
     def count_of(self, user: str) -> int:
         return self._by_owner[user]
@@ -115,28 +117,3 @@ class ResidentSessions:
         """Restart the expiry timer of migrated sessions' deduplication state, because a recovery begins."""
         for session in self._sessions.values():
             session.restart_mark_expiry()
-
-    def expire_marks(self, now_ms: int) -> None:
-        """Delete the sessions' expired deduplication state. Must not be called during a recovery or a migration."""
-        for session in self._sessions.values():
-            session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
-
-    def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
-        """Return the disconnected sessions that have expired or whose user was removed.
-
-        The sessions are checked at most once a second. A restored session's expiry period starts at the first check.
-        """
-        if now_ms - self._looked_ms < 1000:
-            return []
-        self._looked_ms = now_ms
-        out = []
-        for session in self._sessions.values():
-            if session.window or session.frozen_to is not None:
-                continue
-            if session.is_known_here and session.has_lost_owner(gate):
-                out.append(session)
-            elif session.detached_ms is None:
-                session.detached_ms = now_ms
-            elif now_ms - session.detached_ms > 1000 * session.expires_s:
-                out.append(session)
-        return out

@@ -47,6 +47,7 @@ from cluster.connection_point.journal import (
     Write,
 )
 from cluster.connection_point.valid.initial import Initial
+from cluster.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
 from cluster.messages import ValidPublication
 from cluster.users.gate import Gate
@@ -62,6 +63,10 @@ AHEAD = 512
 
 This applies only while the client is connected.
 """
+
+
+_NO_SHELF = Shelf(0, Share(SharedUsage(), ""), Durable())
+"""The shelf of all sessions that have never set a subscription aside. It stays empty."""
 
 
 class _Receipt(NamedTuple):
@@ -119,11 +124,11 @@ class DurableSession(SessionQueue):
         """The packet identifiers and will message, if an MQTT client has used the session."""
         self.instance = 0
         self.expires_s = config.expires_s
-        self._expires_s_max = config.expires_s_max
+        self._config = config
         self.subscriptions: dict[int, HeldSubscription] = {}
         self.context: dict[str, Scalar] = {}
         """The values of the `$names` in the session's subscriptions."""
-        self.context_valid: set[int] = set()
+        self.context_valid: set[int] = NO_SET
         """The subscriptions that get retained publications again whenever the client changes its filter variables."""
         self.detached_ms: int | None = None
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
@@ -133,13 +138,12 @@ class DurableSession(SessionQueue):
         self._places = Places(self._queue)
         self._delivery_progress = DeliveryProgress(self._queue, config, flow, frame_bytes)
         self._losses = Losses()
-        self._shelf = Shelf(number, self._share, config)
+        self._shelf = _NO_SHELF
         self._settlement = Settlement(
             client_id, config.max_deliver, self._queue, self._delivery_progress, self._losses, journal, self.save
         )
-        self._unread = UnreadSubscriptions(
-            self._shelf, self._queue, self._delivery_progress, self._settlement, self._losses
-        )
+        self._unread: UnreadSubscriptions | None = None
+        """None, like the shelf, until a subscription is set aside."""
 
     @classmethod
     def restored(
@@ -158,26 +162,28 @@ class DurableSession(SessionQueue):
         session.context = state.context
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
         session.frozen = state.frozen_to is not None
-        session.publishers.inherit(state.publishers)
+        session.publishers.inherit(state.recent_digests)
         if state.moved:
             session.marks = SessionMarks(saved.marks)
         queue.next = state.next_position
         queue.stored = state.next_position - 1
         queue.settled = Ranges(state.settled)
         queue.discarded = state.upto
-        session._losses.unreported = dict(state.untold)
+        session._losses.unreported = state.untold or NO_DICT
         for held in saved.subscriptions:
             session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
-        session._unread.parted = state.parted
         aside = [(first, decode_entries(encoded)) for first, _, encoded in saved.segments if first >= ASIDE]
-        session._shelf.restore(state.aside, aside)
+        if state.parted or state.aside or aside:
+            session._with_shelf().parted = state.parted
+            session._shelf.restore(state.aside, aside)
         for first, _, encoded in saved.segments:
             if first >= ASIDE:
                 break
             for position, one in enumerate(decode_entries(encoded), first):
                 if position > state.upto and position not in queue.settled:
                     queue.add(OwedNotification.stored(position, one), stored=True)
-        session._unread.remove_duplicates()
+        if session._unread is not None:
+            session._unread.remove_duplicates()
         session._resume_places(state)
         if saved.deliveries:
             known = decode_deliveries(saved.deliveries)
@@ -244,7 +250,7 @@ class DurableSession(SessionQueue):
         blocked = Position(0)
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
         blocks = {own: self._blocks(own) for own in set(numbers)}
-        queue, ready, shelf = self._queue, self._delivery_progress.ready, self._shelf
+        queue, ready, shelf = self._queue, self._delivery_progress.growing(), self._shelf
         for run, sequence, own, payload, facts in zip(
             columns.unpack(columns.UINT32, chunk.run),
             columns.unpack(columns.UINT64, chunk.sequence),
@@ -281,7 +287,8 @@ class DurableSession(SessionQueue):
 
     def _trim(self) -> None:
         """Drop the notifications that exceed the quota."""
-        self._unread.trim()
+        if self._unread is not None:
+            self._unread.trim()
         self._settlement.trim()
 
     @property
@@ -394,14 +401,23 @@ class DurableSession(SessionQueue):
         """
         wanted = {number for number in numbers if number in self.subscriptions}
         assert not wanted & self.serving.keys(), "what is valid comes in its place in the queue"
-        moved = self._unread.set_aside(wanted, kept, self._blocks)
+        moved = self._with_shelf().set_aside(wanted, kept, self._blocks) if wanted or self._shelf.numbers else 0
         self.save()
         self._trim()
         return moved
 
+    def _with_shelf(self) -> UnreadSubscriptions:
+        if self._unread is None:
+            self._shelf = Shelf(self.number, self._share, self._config)
+            self._unread = UnreadSubscriptions(
+                self._shelf, self._queue, self._delivery_progress, self._settlement, self._losses
+            )
+        return self._unread
+
     def _read_all(self) -> None:
         """Resume all paused subscriptions and requeue their notifications, dropping the oldest beyond the quota."""
-        self._unread.trim_for_merge()
+        if self._unread is not None:
+            self._unread.trim_for_merge()
         self.set_aside(())
 
     # Valid publications -----------------------------------------------------------------------------------------------
@@ -447,7 +463,7 @@ class DurableSession(SessionQueue):
             self._queue.sort()
             self._delivery_progress.insert(positions)
         else:
-            self._delivery_progress.ready.extend(positions)
+            self._delivery_progress.growing().extend(positions)
         self._settlement.trim()
 
     def served(self, number: int) -> None:
@@ -455,10 +471,17 @@ class DurableSession(SessionQueue):
         self._places.close(number)
         self.save()
 
+    def share_context_valid(self) -> set[int]:
+        """Return `context_valid` as a set that the caller may keep and change."""
+        if self.context_valid is NO_SET:
+            self.context_valid = set()
+        return self.context_valid
+
     def _resume_places(self, state: SavedState) -> None:
         if self._places.resume(state.places, state.given, self.subscriptions):
             self.save()
-        self.context_valid.update(self.subscriptions.keys() & state.context_valid)
+        if numbers := self.subscriptions.keys() & state.context_valid:
+            self.share_context_valid().update(numbers)
         for number in self.context_valid & self.serving.keys():
             self.serving[number].live_has_gaps = True
 
@@ -498,7 +521,7 @@ class DurableSession(SessionQueue):
 
     def keep_for(self, expires_s: int) -> None:
         """Set how long the session is kept after the connection ends. 0 keeps the current setting."""
-        self.expires_s = min(max(expires_s, 0), self._expires_s_max) or self.expires_s
+        self.expires_s = min(max(expires_s, 0), self._config.expires_s_max) or self.expires_s
 
     def detach(self, now_ms: int | None) -> None:
         """End the connection. The notifications in flight will be sent again, flagged as redelivered.
@@ -567,7 +590,7 @@ class DurableSession(SessionQueue):
         if not self._queue.half_empty:
             return False
         entry.told_under = fingerprint(self.receives or "") if entry.facts else b""
-        self._delivery_progress.ready.append(self._queue.push(entry).position)
+        self._delivery_progress.growing().append(self._queue.push(entry).position)
         self.save()
         return True
 
@@ -639,9 +662,9 @@ class DurableSession(SessionQueue):
         self._settlement.max_deliver = state.max_deliver
         self.name, self.receives = state.name, state.receives
         self.mqtt = state.mqtt
-        self.publishers.inherit(state.publishers)
+        self.publishers.inherit(state.recent_digests)
         self._share.is_owned, self.identity = self.is_owned or state.owned, state.identity or self.identity
-        self._losses.unreported = dict(state.untold)
+        self._losses.unreported = state.untold or NO_DICT
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
         delivery_progress = self._delivery_progress
         delivery_progress.deliveries = decode_deliveries(deliveries)
@@ -684,7 +707,7 @@ class DurableSession(SessionQueue):
         self._journal.write(SaveMark(self.number, *origin, sequence))
         return True
 
-    def received_from(self, publishers: Iterable[tuple[str, int]]) -> None:
+    def received_from(self, publishers: Iterable[str]) -> None:
         """Record the publishers of new notifications, whose watermarks the session would need after a migration."""
         if self.publishers.add(publishers):
             self.save()
@@ -725,7 +748,9 @@ class DurableSession(SessionQueue):
             needed = self._settlement.unacknowledged_subscriptions()
             self.mqtt.closed = {number: text for number, text in self.mqtt.closed.items() if number in needed}
         given = queue.fresh_below_stored() if queue.unstored else []
-        writes = [*queue.appends(), *queue.discard(self.upto), *self._shelf.gather()]
+        writes = [*queue.appends(), *queue.discard(self.upto)]
+        if self._unread is not None:
+            writes += self._shelf.gather()
         writes.append(SaveSession(self.number, msgspec.msgpack.encode(self._state())))
         if self._delivery_progress.counted:
             self._delivery_progress.counted = False
@@ -751,28 +776,30 @@ class DurableSession(SessionQueue):
             self.frozen_to,
             self.marks is not None,
             sorted(self._shelf.numbers),
-            self._unread.parted,
+            self._unread is not None and self._unread.parted,
             self.is_owned,
             self.receives,
             mqtt=self.mqtt,
             context=self.context,
             context_valid=sorted(self.context_valid),
-            publishers=self.publishers.listed(),
             identity=self.identity,
+            digests=self.publishers.digests,
         )
 
     def on_disk(self, receipt: Any) -> None:
         """Apply the changes that were waiting for the writes with this receipt."""
         assert isinstance(receipt, _Receipt), "a receipt of somebody else"
         self._queue.stored = max(self._queue.stored, receipt.last)
-        self._queue.unstored.difference_update(receipt.given)
+        if receipt.given:
+            self._queue.unstored = self._queue.unstored.difference(receipt.given) or NO_SET
         self._places.on_disk(receipt.closed)
         self._delivery_progress.on_disk(receipt.freed)
 
     def end(self) -> None:
         """End the session, and release its share of the connection point's byte limit."""
         self._queue.end()
-        self._shelf.end()
+        if self._unread is not None:
+            self._shelf.end()
         self._settlement.end()
         self._journal.gone(self)
 

@@ -35,6 +35,11 @@ class Settlement:
     Calls `changed` whenever the session needs saving.
     """
 
+    __slots__ = (
+        "_changed", "_client_id", "_delivery_progress", "_journal", "_losses", "_queue", "max_deliver",
+        "reports_handed",
+    )  # fmt: skip
+
     def __init__(
         self,
         client_id: str,

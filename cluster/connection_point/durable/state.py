@@ -6,6 +6,7 @@ import msgspec
 
 from cluster.connection_point.durable.losses import Unreported
 from cluster.connection_point.durable.places import Given, Placed
+from cluster.connection_point.durable.recent_publishers import digest_of
 from cluster.wire.mqtt_state import MqttState
 
 
@@ -47,8 +48,14 @@ class SavedState(msgspec.Struct, array_like=True):
     context: dict[str, bool | int | float | str] = {}
     context_valid: list[int] = []
     publishers: list[tuple[str, int]] | None = None
-    """(publisher, instance) of the session's recent notifications; None if they are unknown or too many to list."""
+    """(publisher, instance) of the recent notifications. Earlier releases saved it instead of `digests`."""
     identity: str = ""
+    digests: bytes | None = None
+
+    @property
+    def recent_digests(self) -> bytes | None:
+        """The session's `RecentPublishers.digests`, in whichever form they were saved."""
+        return self.digests if self.publishers is None else b"".join(digest_of(name) for name, _ in self.publishers)
 
     @property
     def sent(self) -> int:

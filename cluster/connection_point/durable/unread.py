@@ -73,7 +73,7 @@ class UnreadSubscriptions:
         back = self._shelf.take_out(numbers)
         for one, own, again in back:
             entry = self._queue.push(replace(one, numbers=own, blocks=blocks(own)))
-            self._delivery_progress.ready.append(entry.position)
+            self._delivery_progress.growing().append(entry.position)
             if again:
                 self._delivery_progress.flag(entry.position)
         return len(back)

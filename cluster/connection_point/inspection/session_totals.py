@@ -20,19 +20,23 @@ class SessionTotals:
 
     def __init__(self, table: ClientTable) -> None:
         self._sessions = table.sessions
-        self._resubscribed = table.resubscribed
+        self._recounted = table.recounted
         self._sweep = Sweep(table.sessions)
         self._counted: dict[str, int] | None = None
-        """The totals of the last complete pass over the sessions; None if there was none."""
+        """The queue totals of the last complete pass over the sessions; None if there was none."""
         self._counting: Counter[str] = Counter()
         """The partial totals of the current pass over the sessions."""
         self._pass_age_ms = PASS_MS
         """The time since the last pass began. The next pass does not begin before PASS_MS."""
+        self._subscriptions: dict[int, int] = {}
+        """The number of subscriptions that each session has contributed to their total, by session number."""
+        self._subscription_total = 0
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
-        while self._resubscribed:
-            self._sweep.wake(self._resubscribed.pop())
+        while self._recounted:
+            self._sweep.wake(number := self._recounted.pop())
+            self._count_subscriptions(number)
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return
@@ -41,32 +45,42 @@ class SessionTotals:
             if self._pass_age_ms < PASS_MS:
                 return
             self._pass_age_ms = 0
-        self._counting.update(_totals(self._next_subscribers(elapsed_ms)))
+        self._counting.update(_queued(self._next_queues(elapsed_ms)))
         if self._sweep.is_complete:
             self._counted, self._counting = dict(self._counting), Counter()
 
-    def _next_subscribers(self, elapsed_ms: int) -> Iterator[Session]:
-        """Yield the next batch's sessions that have subscriptions. Sessions that only publish are visited rarely."""
+    def _next_queues(self, elapsed_ms: int) -> Iterator[Session]:
+        """Count the next batch's subscriptions, and yield its sessions that have a queue. The others rest."""
         for session in self._sweep.batch(elapsed_ms):
-            if _subscribes(session):
+            number = session.key & SESSION_MASK
+            if session.subscriptions.held or number in self._subscriptions:
+                self._count_subscriptions(number)
+            if number in self._subscriptions and session.queue.queued:
                 yield session
             else:
-                self._sweep.rest(session.key & SESSION_MASK)
+                self._sweep.rest(number)
+
+    def _count_subscriptions(self, number: int) -> None:
+        session = self._sessions.get(number)
+        count = 0 if session is None else len(session.subscriptions.held)
+        self._subscription_total += count - self._subscriptions.get(number, 0)
+        if count:
+            self._subscriptions[number] = count
+        else:
+            self._subscriptions.pop(number, None)
 
     def gauges(self) -> dict[str, int]:
-        return self._counted or _totals(filter(_subscribes, self._sessions.values()))
+        if self._counted is not None:
+            return self._counted | {"subscriptions": self._subscription_total}
+        sessions = self._sessions.values()
+        return _queued(sessions) | {"subscriptions": sum([len(session.subscriptions.held) for session in sessions])}
 
 
-def _subscribes(session: Session) -> bool:
-    return bool(session.subscriptions.held or (session.durable is not None and session.durable.subscriptions))
-
-
-def _totals(sessions: Iterable[Session]) -> dict[str, int]:
-    queued = durable_queued = subscriptions = 0
+def _queued(sessions: Iterable[Session]) -> dict[str, int]:
+    queued = durable_queued = 0
     for session in sessions:
-        subscriptions += len(session.subscriptions.held)
         if session.durable is None:
             queued += session.outbox.queued
         elif session.durable.arriving is None:
             durable_queued += session.durable.queued
-    return {"queued": queued, "durable_queued": durable_queued, "subscriptions": subscriptions}
+    return {"queued": queued, "durable_queued": durable_queued}

@@ -113,6 +113,8 @@ class SessionReceiver:
         self._client_departure = client_departure
         self._validity = validity
         self._arrivals: dict[str, ArrivingSession] = {}
+        self._opening: dict[str, ArrivingSession] = {}
+        """The arrivals that have not been reported as held."""
         self._taken: dict[str, tuple[int, int]] = {}
         """By client id: (source, attempt id) of completed migrations that the coordinator has not confirmed."""
         self._notified_ms = 0
@@ -122,6 +124,7 @@ class SessionReceiver:
         for durable in self._resident_sessions.arriving:
             assert durable.arriving is not None, "at home"
             self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
+        self._opening = dict(self._arrivals)
 
     def received(self, sender: int, content: BringSession | HandSession | KeepSession) -> None:
         match content:
@@ -187,6 +190,7 @@ class SessionReceiver:
         self._replays.open_held(session)
         self._fold_resumption.open_held(session)
         arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session, self._journal.present)
+        self._opening[client_id] = arrival
         changes = []
         for own, held in sorted(durable.subscriptions.items()):
             session.subscriptions.held[own] = self._changes.create(
@@ -201,6 +205,7 @@ class SessionReceiver:
 
     def _discard(self, client_id: str, arrival: ArrivingSession) -> None:
         del self._arrivals[client_id]
+        self._opening.pop(client_id, None)
         self._durable_sessions.discard(arrival.session)
 
     def _hand(self, sender: int, message: HandSession) -> None:
@@ -222,7 +227,9 @@ class SessionReceiver:
     def _is_here(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
         """Take ownership of a session whose data is now on disk."""
         del self._arrivals[client_id]
+        self._opening.pop(client_id, None)
         self._resident_sessions.take_over(durable)
+        self._durable_sessions.deadlines.watch(durable)
         self._table.touched[durable.number] = self._table.sessions[durable.number]
         if not self._membership.recovering:
             for initial in durable.serving.values():
@@ -249,12 +256,13 @@ class SessionReceiver:
 
     def step(self) -> None:
         """Tell the sending connection point which incoming sessions now have their subscriptions stored and active."""
-        for client_id, arrival in self._arrivals.items():
+        for client_id, arrival in list(self._opening.items()) if self._opening else ():
             session = arrival.session
-            if arrival.held or self._membership.recovering or not session.subscriptions.in_force:
+            if self._membership.recovering or not session.subscriptions.in_force:
                 continue
             if self._journal.has(arrival.batch) and not self._durable_sessions.awaits(session):
                 arrival.held = True
+                del self._opening[client_id]
                 self._report_held(client_id, arrival)
 
     def _report_held(self, client_id: str, arrival: ArrivingSession) -> None:

@@ -20,6 +20,7 @@ gone, so one persisted set of watermarks is correct for all of them.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -27,6 +28,7 @@ import msgspec
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.durable.recent_publishers import MarksByDigest
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.past.replays import moved_positions
 from cluster.connection_point.records import Session
@@ -41,6 +43,8 @@ from cluster.wire.sequences import Watermarks
 
 RETRY_MS = 1_000
 """The pause before another attempt when no connection point can accept a session."""
+PER_TICK = 250
+"""Maximum number of sessions that are offered, and that are handed over, at once. All of them could take seconds."""
 
 
 @dataclass(slots=True)
@@ -85,6 +89,8 @@ class SessionSender:
         self._next = first_number(incarnation)
         self._hands: dict[str, DepartingSession] = {}
         self._addresses: list[str] = []
+        self._to_hand: deque[DepartingSession] = deque()
+        """The frozen sessions whose data is still to be sent."""
         self._flushes = False
         """Whether the sessions can be handed over when the current cluster view change ends.
 
@@ -93,7 +99,8 @@ class SessionSender:
         self._freezes = False
         self.frozen = False
         """Whether the migrating sessions have stopped queueing notifications here, and that is recorded on disk."""
-        self._marks = Watermarks(0)
+        self._marks: MarksByDigest | None = None
+        """The watermarks at the time when the sessions were frozen, while they are."""
         channel.on_restart.append(self._start_over)
 
     @property
@@ -126,17 +133,19 @@ class SessionSender:
             if durable.frozen_to is not None:
                 self._freezes = self.frozen = True
                 self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
-        self._marks = self._watermarks.copy()
+        self._marks = MarksByDigest(self._watermarks) if self.frozen else None
 
     def begin(self, addresses: list[str]) -> None:
         """Start migrating all durable sessions. Their clients are later redirected to one of `addresses`."""
         self._addresses = addresses
-        if self._freezes:
+        if self._freezes or len(self._hands) == len(self._resident_sessions):
             return
-        for client_id in self._resident_sessions.client_ids:
-            durable = self._resident_sessions.find(client_id)
-            if client_id not in self._hands and durable is not None:
-                self._bring(self._add(self._table.sessions[durable.number]))
+        self._flushes = False
+        new = [durable.number for durable in self._resident_sessions if durable.client_id not in self._hands]
+        for place, number in enumerate(new):
+            hand = self._add(self._table.sessions[number])
+            if place < PER_TICK:  # `tick` offers the others
+                self._bring(hand)
 
     def stay(self) -> None:
         """Cancel all session migrations, unless the cutover (freeze) has begun."""
@@ -157,6 +166,8 @@ class SessionSender:
             self._cancel(hand)
         if not self._hands:
             self._freezes = self.frozen = self._flushes = False
+            self._marks = None
+            self._to_hand.clear()
 
     def _cancel(self, hand: DepartingSession) -> None:
         if hand.receiver is not None:
@@ -188,13 +199,17 @@ class SessionSender:
         self._channel.send(hand.receiver, message)
 
     def _hand(self, hand: DepartingSession) -> None:
-        """Send the session's stored data to the connection point that takes it over."""
+        """Disconnect the session's client, and send its stored data to the connection point that takes it over."""
         assert hand.receiver is not None, "a frozen session without a receiver"
+        if hand.session.connection is not None:
+            address = next((one for one in self._addresses if one), "")
+            code = "redirect" if address else "unavailable"
+            bye = Bye(code, "the durable session moves to another connection point", address)
+            self._connections.refuse(self._table.connections[hand.session.connection], bye)
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
-        known, recent = self._marks if durable.marks is None else durable.marks, durable.publishers.listed()
-        needed = known.items() if recent is None else [(origin, known.upto(origin)) for origin in recent]
-        marks = [(*origin, upto) for origin, upto in needed if upto]
+        assert self._marks is not None, "a session is handed over before it is frozen"
+        marks = (self._marks if durable.marks is None else MarksByDigest(durable.marks)).of(durable.publishers)
         encoded, folds, replays = (
             msgspec.msgpack.encode(entries),
             moved_folds(hand.session),
@@ -273,29 +288,31 @@ class SessionSender:
         self._journal.then(self._freeze)
 
     def _freeze(self) -> None:
-        """Disconnect the migrating sessions' clients, and send each session's data to its new connection point.
-
-        Called once the decision to hand the sessions over is on disk.
-        """
+        """Start sending the sessions to their new connection points, now that the decision to do so is on disk."""
         self.frozen = bool(self._hands)
-        self._marks = self._watermarks.copy()
-        for hand in list(self._hands.values()):
-            session = hand.session
-            session.as_durable.frozen = True
-            if session.connection is not None:
-                address = next((one for one in self._addresses if one), "")
-                code = "redirect" if address else "unavailable"
-                bye = Bye(code, "the durable session moves to another connection point", address)
-                self._connections.refuse(self._table.connections[session.connection], bye)
-            self._hand(hand)
+        self._marks = MarksByDigest(self._watermarks) if self.frozen else None
+        for hand in self._hands.values():
+            hand.session.as_durable.frozen = True
+        self._to_hand = deque(self._hands.values())
+        self._hand_some()
+
+    def _hand_some(self) -> None:
+        for _ in range(min(len(self._to_hand), PER_TICK)):
+            hand = self._to_hand.popleft()
+            # A session that is being offered again is sent when its receiver confirms that.
+            if self._hands.get(hand.session.client_id) is hand and hand.held:
+                self._hand(hand)
 
     def tick(self, now_ms: int) -> None:
         """Start the migration attempts that are due, and replace receivers that have left the cluster."""
-        if self._membership.recovering or self._membership.view is None:
+        if not self._hands or self._membership.recovering or self._membership.view is None:
             return
-        for hand in list(self._hands.values()):
-            if not self._freezes and hand.receiver not in (None, *self._membership.view.connection_points):
+        self._hand_some()
+        members, left = {None, *self._membership.view.connection_points}, PER_TICK
+        for hand in self._hands.values():
+            if not self._freezes and hand.receiver not in members:
                 self._give_up(hand)
-                self._bring(hand)
-            elif hand.retry_ms is not None and now_ms >= hand.retry_ms:
+                hand.retry_ms = 0
+            if left and hand.retry_ms is not None and now_ms >= hand.retry_ms:
+                left -= 1
                 self._bring(hand)

@@ -123,6 +123,11 @@ class MqttClients:
 class MqttEndpoint(SocketEndpoint):
     """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
 
+    __slots__ = (
+        "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link", "_number", "_owner",
+        "_protocol", "_sent_goodbye", "connection",
+    )  # fmt: skip
+
     def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
         self._owner = owner
         self._number = event.connection

@@ -14,7 +14,7 @@ from typing import TypeVar
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
-from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
+from cluster.connection_point.publishing.finished_publishers import FinishedPublishers, has_receipt
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
@@ -59,6 +59,12 @@ class MqttSessions:
         They belong to restored sessions that have ended meanwhile.
         """
 
+    def restored(self, durable: DurableSession) -> None:
+        """Report that a restart has ended a session's MQTT connection."""
+        state = durable.mqtt
+        if state is not None and state.instance is not None and not has_receipt(state, state.instance):
+            self._finished.interrupted.append((durable.client_id, state.instance))
+
     def serve(self) -> None:
         """Start publishing wills, now that the users are known and their permissions can be checked."""
         early, self._early = self._early, None
@@ -99,6 +105,7 @@ class MqttSessions:
         )
         if isinstance(frame, SetWill):
             session.ends_with_connection = frame.ends_with_connection
+            state.instance = session.instance
             state.will, state.will_delay_s = frame.will, frame.delay_s
             state.guest = None if frame.will is None else connection.guest
             return
@@ -157,3 +164,5 @@ def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> 
             stored.pop(packet_id, None)
         else:
             stored[packet_id] = one
+    if not stored:
+        stored.clear()  # frees the hash table

@@ -79,7 +79,7 @@ class SystemTopics:
 
     def _own(self) -> dict[str, int]:
         gauges = self._gauges()
-        away = sum(session.connection is None for session in self._table.sessions.values()) - gauges["durable_arriving"]
+        away = len(self._table.sessions) - len(self._table.by_client_id) - gauges["durable_arriving"]
         return {
             "uptime": (self._clock.now_ms - self.started_ms) // 1000,
             "clients/connected": gauges["sessions"],

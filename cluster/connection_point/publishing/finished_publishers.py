@@ -6,7 +6,8 @@ tables to their limits, and evict the entries that still matter.
 
 An instance is *finished* when nothing can retransmit its publications:
 
-* Its MQTT connection has ended. An SDK client's instance never finishes, because a program can resume it at any time.
+* Its MQTT connection has ended, or an SDK client has left with LAST_GOODBYE. It does so if it has had one connection,
+  and the program has neither chosen nor read its instance, which it could then resume at any time.
 * Its session stores no QoS 2 receipt of it, with which a later connection would repeat a publication.
 * All of its publications, including a will, are acknowledged, or were abandoned in a recovery.
 
@@ -14,8 +15,8 @@ The connection point that had the session then sends PublishersFinished to all e
 passes it on to all connection points. A connection point ignores it while its durable sessions are migrating away.
 
 Deleting is an optimisation, so an announcement is never repeated. An instance's entries stay until their table's limit
-evicts them if its connection ended with a QoS 2 receipt, if its connection point crashed or left before the
-announcement, or if the announcement was lost in a failure.
+evicts them if its connection ended with a QoS 2 receipt, if its connection point left before the announcement or
+crashed without a persistent MQTT session of it, or if the announcement was lost in a failure.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.valid.valid import ValidPublications
 from cluster.messages import EXIT_POINT, Peer, PublishersFinished, Send
+from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Key
 
 DELAY_MS = 25_000
@@ -41,6 +43,10 @@ PER_SECOND = 5000
 """Maximum instances announced at once, which happens every second. It spreads the work after a mass disconnection."""
 WAITING_MAX = 200_000
 """Maximum number of instances that wait for their announcement. Further ones are never announced."""
+
+
+def has_receipt(state: MqttState, instance: int) -> bool:
+    return any(receipt.instance == instance for receipt in state.received.values())
 
 
 class FinishedPublishers:
@@ -56,13 +62,15 @@ class FinishedPublishers:
         self._retained = retained
         self._waiting: dict[Key, tuple[int, int | None]] = {}
         """When each instance has ended, and the key that its connection published under, in the order of that time."""
+        self.interrupted: list[Key] = []
+        """Instances that a restart has ended. Their delay begins once the recovery is over."""
 
     def disconnected(self, session: Session, *, has_will: bool) -> None:
-        """Register the instance of a session's MQTT connection, which has ended."""
+        """Register the instance of a session's connection, which has ended and was the instance's last."""
         if session.publications.next_sequence is None and not has_will:
             return
         stored = None if session.durable is None else session.durable.mqtt
-        if stored is None or all(receipt.instance != session.instance for receipt in stored.received.values()):
+        if stored is None or not has_receipt(stored, session.instance):
             self.add((session.client_id, session.instance), session.publications.key)
 
     def add(self, instance: Key, connection_key: int | None = None) -> None:
@@ -77,7 +85,11 @@ class FinishedPublishers:
             detached_in_flight: Returns the instances with an unacknowledged publication that has no connection.
         """
         membership, view = self._membership, self._membership.view
-        if not self._waiting or view is None or membership.next is not None or membership.recovering:
+        if view is None or membership.next is not None or membership.recovering:
+            return
+        while self.interrupted and self._clock.now_ms:
+            self.add(self.interrupted.pop())
+        if not self._waiting:
             return
         finished: list[Key] = []
         busy = detached_in_flight()

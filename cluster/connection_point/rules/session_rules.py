@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from cluster.empty import NO_DICT
 from cluster.wire.sequences import Watermarks
 
 Sequences = dict[tuple[str, int], int]
@@ -37,25 +38,26 @@ class SessionRules:
     """Whether the connected client can decode notices about skipped readings. Also set for a durable session."""
     coming: ComingState | None = None
     """The incoming rule state, while the client is migrating here."""
-    taken_before: Sequences = field(default_factory=dict)
+    taken_before: Sequences = field(default_factory=lambda: NO_DICT)
     """Each publisher's highest sequence number that the rules processed before the migration."""
     successor: int | None = None
     """The session that the client is migrating to."""
     are_stopped: bool = False
     """Whether the rules have stopped because their state was sent to the client's new session."""
-    _lately: Sequences = field(default_factory=dict)
+    _lately: Sequences = field(default_factory=lambda: NO_DICT)
     """The last sequence number of each recently matched publisher.
 
     It covers the time since `_since_ms`, and `_earlier` covers the period before. The connection point's own watermarks
     would be too large to migrate, as they cover all clients' publishers.
     """
-    _earlier: Sequences = field(default_factory=dict)
+    _earlier: Sequences = field(default_factory=lambda: NO_DICT)
     _since_ms: int = 0
 
     def note(self, runs: Iterable[tuple[str, int, int]], watermarks: Watermarks, now_ms: int) -> None:
         """Record the last sequence number received from each publisher of these publication batches (runs)."""
         if now_ms - self._since_ms > REMEMBERED_MS:
             self._earlier, self._lately, self._since_ms = self._lately, {}, now_ms
+        self._lately = self._lately or {}
         for run in runs:
             origin = run[:2]
             self._lately[origin] = watermarks.upto(origin)

@@ -20,5 +20,7 @@ class ClientTable:
     """Sessions, by number, that may have frames to send. They are flushed after each batch of events."""
     holding: set[int] = field(default_factory=set)
     """The numbers of the connections whose sessions have made publishers wait since the last tick."""
-    resubscribed: set[int] = field(default_factory=set)
-    """The numbers of the sessions whose subscriptions have changed since the last tick."""
+    recounted: set[int] = field(default_factory=set)
+    """The numbers of the sessions whose subscriptions or queues have changed since the last tick."""
+    stalled: dict[int, Session] = field(default_factory=dict)
+    """The sessions, by number, that may have `Session.stalled_ms` set."""

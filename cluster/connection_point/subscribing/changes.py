@@ -166,7 +166,7 @@ class Changes:
 
         If the client closed the subscription, `closed` is the subscription's number.
         """
-        self._table.resubscribed.add(session)
+        self._table.recounted.add(session)
         self._on_change(session, subscription & SUBSCRIPTION_MASK)
         if normal_form is not None and _REMOVED in normal_form:
             self._on_uplink()
@@ -229,6 +229,7 @@ class Changes:
 
     def close_all(self, session: Session) -> None:
         """Queue all subscriptions of an ended session for removal from the matchers."""
+        self._table.recounted.add(session.key & SESSION_MASK)
         if held := session.subscriptions.held:
             self._left.append((session.key, deque(held[number] for number in sorted(held))))
             self.remove_left()

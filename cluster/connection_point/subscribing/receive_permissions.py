@@ -33,6 +33,7 @@ from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.filters import Filing
 from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_task import permitted_form
+from cluster.empty import NO_SET
 from cluster.errors import FilterError
 from cluster.folding.subscription import is_shared, read_subscription
 from cluster.language import encode_normal
@@ -125,13 +126,15 @@ class ReceivePermissions:
         if former is not None and former.receives == permission.receives:
             self._folds.check_permission(session)
             if former.role != permission.role and subscriptions.shared_any:
-                subscriptions.outdated.update(number for number, held in subscriptions.held.items() if held.member)
+                members = {number for number, held in subscriptions.held.items() if held.member}
+                subscriptions.outdated = members | subscriptions.outdated
                 self._waiting.append(session)
             return
         guard = session.guard = None if permission.unrestricted_receive else Guard(permission)
-        session.outbox.sift(None if guard is None else guard.admitted)
+        if session.durable is None:
+            session.outbox.sift(None if guard is None else guard.admitted)
         self._folds.check_permission(session)
-        subscriptions.outdated = set(subscriptions.held)
+        subscriptions.outdated = set(subscriptions.held) or NO_SET
         for change in subscriptions.closing.values():
             self._await(session, change)
         self._waiting.append(session)
@@ -183,6 +186,7 @@ class ReceivePermissions:
             session = self._waiting[0]
             if self._table.sessions.get(session.key & SESSION_MASK) is session and session.subscriptions.outdated:
                 size += self._renew(session, session.subscriptions.outdated.pop())
+                session.subscriptions.outdated = session.subscriptions.outdated or NO_SET
                 count += 1
                 continue
             self._waiting.popleft()

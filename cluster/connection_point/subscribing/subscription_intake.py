@@ -43,7 +43,7 @@ from cluster.language.normalise import Work
 from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
-from cluster.wire import columns, frames
+from cluster.wire import frames
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, PASSIVE
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE
 
@@ -243,9 +243,9 @@ class SubscriptionIntake:
         assert session.connection is not None, "a request needs a connection"
         now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
-        subscriptions.live = columns.mask_with(subscriptions.live, frame.number)
-        subscriptions.live[frame.number] = True
-        session.outbox.set_policy(frame.number, policy)
+        subscriptions.set_live(frame.number, True)
+        if session.durable is None:
+            session.outbox.set_policy(frame.number, policy)
         if valid and session.durable is not None:
             session.durable.serve(frame.number, Initial(frame.number, normal_form))
         elif valid:
@@ -305,6 +305,7 @@ class SubscriptionIntake:
             self._client_names.name(session.key, session.client_id)
             session.subscriptions.held[number] = change
         else:
+            session.subscriptions.closing = session.subscriptions.closing or {}
             session.subscriptions.closing[number] = change.change
         asked = self._changes.in_flight[change.change]
         assert session.connection is not None, "a request needs a connection"
@@ -329,7 +330,7 @@ class SubscriptionIntake:
             if closed is not None and subscriptions.closing.get(closed) == change.message.change:
                 del subscriptions.closing[closed]
             if closed is not None and closed not in subscriptions.held:
-                subscriptions.live[closed] = False
+                subscriptions.set_live(closed, False)
                 self._replays.discard(session, closed)
                 self._folds.close(session, closed)
                 self._contexts.close(session, closed)

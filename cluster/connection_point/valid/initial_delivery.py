@@ -98,7 +98,7 @@ class InitialDelivery:
                     self._validity.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
                     if not initial.prune(self._watermarks.upto):
-                        del session.subscriptions.initials[initial.number]
+                        _end(session, initial.number)
                     break
                 self._validity.ask_more(number, initial)
 
@@ -132,7 +132,7 @@ class InitialDelivery:
                 if initial.number in session.folds:
                     self._folds.take_valid(session, initial.number, [], last=True)
                 if not initial.prune(self._came(session)):
-                    del session.subscriptions.initials[initial.number]
+                    _end(session, initial.number)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained publications; return whether the subscription now has all of them."""
@@ -143,7 +143,7 @@ class InitialDelivery:
             for key in self._note_settled((*given, *passed)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(Took(*key, self._watermarks.upto(key)))
-            durable.received_from((one.publisher, one.instance) for one in (*given, *passed) if not one.is_final)
+            durable.received_from(one.publisher for one in (*given, *passed) if not one.is_final)
             for one in (*given, *passed):
                 if one.settled and not one.is_final:
                     durable.mark((one.publisher, one.instance), one.sequence)
@@ -194,12 +194,20 @@ class InitialDelivery:
         for session in self._sweep.batch(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
-                    del session.subscriptions.initials[number]
+                    _end(session, number)
 
     def forget(self, session: Session, number: int) -> None:
         """Cancel the searches for retained publications of a session whose connection has closed."""
         for initial in session.subscriptions.serving.values():
             self._validity.forget(number, initial)
+
+
+def _end(session: Session, number: int) -> None:
+    """Delete the record of a subscription's retained publications."""
+    initials = session.subscriptions.initials
+    del initials[number]
+    if not initials:
+        initials.clear()  # frees the hash table
 
 
 def _being_served(session: Session) -> Iterator[Initial]:

@@ -118,7 +118,8 @@ class Site:
         ages_ms = []
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(DurableSession, "expire_marks", lambda _, now_ms, age_ms: ages_ms.append(age_ms))
-            self.parts.resident_sessions.expire_marks(0)
+            self.parts.durable_sessions.deadlines.select(0)
+            self.parts.durable_sessions.deadlines.expire_marks(0)
         return ages_ms == [1000]
 
 

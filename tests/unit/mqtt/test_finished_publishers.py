@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 
 import pytest
@@ -14,6 +15,7 @@ from cluster.connection_point.publishing import finished_publishers
 from cluster.messages import EXIT_POINT, ClientBytes, ClientClosed, ClientConnected, ClientsMoved, Emptied, Peer, Send
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest, Will
+from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
 from tests.properties.mqtt_world import KeptClient, MqttWorld
@@ -62,6 +64,33 @@ def test_only_connected_devices_stay_in_the_tables():
         site.crash(peer)
         site.wait(5)
     assert tracked(site)["replays"] == {"stays"}, "the deletions were stored"
+
+
+def test_the_connection_that_a_crash_has_ended_is_finished():
+    site = Site(output=OUTPUT)
+    site.device("watcher", "air/#", **PERSISTENT)
+    site.device("sensor", slot=1, **PERSISTENT).say(PublishPacket("air/1", b"1", 1, packet_id=1))
+    site.crash(site.assembly.connection_points()[1])
+    site.wait(5)
+    assert tracked(site)["their disks"] == {"sensor"}
+    site.wait(30)
+    assert not any(tracked(site).values())
+
+
+@pytest.mark.parametrize("use", ["once", "reads its instance", "chooses its instance"])
+def test_an_sdk_client_is_finished_unless_its_instance_can_be_resumed(use):
+    async def publish():
+        async with LocalCluster() as cluster:
+            async with cluster.connect(
+                client_id="job", instance=7 if use == "chooses its instance" else None
+            ) as client:
+                await client.publish({"n": 1})
+                assert use != "reads its instance" or client.instance
+            await asyncio.sleep(0.01)
+            (peer,) = cluster._assembly.connection_points()
+            return [name for name, _ in cluster._assembly.roles[peer].machine.parts.finished_publishers._waiting]
+
+    assert asyncio.run(publish()) == (["job"] if use == "once" else [])
 
 
 def test_a_qos_2_message_that_is_repeated_much_later_arrives_once():

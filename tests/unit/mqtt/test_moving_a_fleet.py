@@ -6,12 +6,13 @@ import pytest
 
 from cluster.config import Durable
 from cluster.connection_point.durable import recent_publishers
-from cluster.connection_point.durable.recent_publishers import LISTED_MAX
+from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.migration import session_sender
 from cluster.messages import ClientsMoved, DurableMoved, Send
 from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
 from tests.unit.mqtt.site import PERSISTENT, Site
 
-DEVICES = LISTED_MAX + 4
+DEVICES = 20
 
 
 def move_all(site):
@@ -28,6 +29,7 @@ def move_all(site):
 def test_a_session_takes_only_the_watermarks_of_its_own_publishers(restarts):
     site, reports = Site(), []
     site.device("backend", "air/#", slot=1, **PERSISTENT)
+    site.device("other", "other/#", slot=1).say(PublishPacket("other/0", b"1", 1, packet_id=1))
     for number in range(DEVICES):
         device = site.device(f"d{number}", f"cmd/{number}", slot=1, **PERSISTENT)
         device.say(PublishPacket(f"air/{number}", b"1", 1, packet_id=2))
@@ -42,9 +44,25 @@ def test_a_session_takes_only_the_watermarks_of_its_own_publishers(restarts):
 
     site.assembly.instruct = count
     marks = move_all(site)
-    assert marks.pop("backend") >= {f"d{number}" for number in range(DEVICES)}
+    assert marks.pop("backend") == {f"d{number}" for number in range(DEVICES)}
     assert marks == {f"d{number}": set() for number in range(DEVICES)} | {"d0": {"operator"}}
     assert len(reports) < 3 * DEVICES
+
+
+def test_sessions_that_move_in_batches_lose_and_duplicate_nothing(monkeypatch):
+    monkeypatch.setattr(session_sender, "PER_TICK", 1)
+    site = Site()
+    for number in range(6):
+        site.device(f"d{number}", slot=1, **PERSISTENT).say(SubscribePacket(1, (TopicRequest("cmd", 1),)))
+    operator, sent = site.device("operator"), 0
+    site.scale(connection_points=1)
+    while len(site.assembly.connection_points()) > 1:
+        sent += 1
+        assert sent < 100, "the migration does not end"
+        operator.say(PublishPacket("cmd", b"on", 1, packet_id=sent))
+        site.wait(0.05)
+    (peer,) = site.assembly.connection_points()
+    assert [one.unsettled for one in site.assembly.roles[peer].machine.parts.resident_sessions] == 6 * [sent]
 
 
 def test_a_session_lists_a_publisher_for_one_or_two_periods():
@@ -56,6 +74,23 @@ def test_a_session_lists_a_publisher_for_one_or_two_periods():
     site.device("late").say(PublishPacket("cmd/0", b"off", 1, packet_id=1))
     site.wait(2)
     assert move_all(site) == {"device": {"late"}}
+
+
+def test_a_session_with_too_many_publishers_takes_all_watermarks(monkeypatch):
+    monkeypatch.setattr(recent_publishers, "LISTED_MAX", 1)
+    site = Site()
+    site.device("backend", "air/#", slot=1, **PERSISTENT)
+    site.device("viewer", "#", slot=1)
+    for name, topic in (("a", "air/a"), ("b", "air/b"), ("c", "other")):
+        site.device(name).say(PublishPacket(topic, b"1", 1, packet_id=1))
+    assert move_all(site) == {"backend": {"a", "b", "c"}}
+
+
+def test_the_publishers_that_an_earlier_release_saved_by_name_are_kept():
+    fields = "device", 1, 60, 0, 1, 0, [], 0, {}
+    assert SavedState(*fields, publishers=[("a", 7)]).recent_digests == recent_publishers.digest_of("a")
+    assert SavedState(*fields, publishers=[]).recent_digests == b""
+    assert SavedState(*fields).recent_digests is None
 
 
 def test_a_shorter_list_survives_a_restart_of_an_idle_session(monkeypatch):

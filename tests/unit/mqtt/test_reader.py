@@ -197,14 +197,15 @@ def test_topic_aliases_belong_to_a_connection_and_can_be_changed() -> None:
     assert isinstance(broken, BrokenStream)
 
 
-def test_known_topics_are_bounded_and_shared() -> None:
+def test_known_topics_are_bounded_and_shared(monkeypatch) -> None:
+    monkeypatch.setattr("cluster.mqtt.reader._KNOWN_BYTES", 75_000)
     topics = KnownTopics()
     readers = [PacketReader(1000, topics=topics) for _ in range(2)]
     for reader in readers:
         reader.feed(encode(ConnectPacket(version=4, client_id="x"), 4))
-        for number in range(51_000):
+        for number in range(510):
             reader.feed(packet(0x30, f"t/{number}"))
-            assert len(topics.names) <= 50_000
+            assert len(topics.names) <= 500
     readers[0].feed(encode(PublishPacket("x" * 300, b""), 4))
     assert b"x" * 300 not in topics.names
 

@@ -92,9 +92,14 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
     def only(self, live: Column) -> Chunk:
         """Remove the matches of closed subscriptions. `live` is a mask by subscription number."""
-        if len(self.numbers) <= 4 * FEW_MATCHES and all(map(live.item, memoryview(self.numbers).cast("I"))):
-            return self
-        return self.with_hits(live[columns.u32(self.numbers)])
+        try:
+            if len(self.numbers) <= 4 * FEW_MATCHES and all(map(live.item, memoryview(self.numbers).cast("I"))):
+                return self
+            kept = live[columns.u32(self.numbers)]
+        except IndexError:  # the mask does not cover a subscription that was closed before a restart or migration
+            numbers = columns.u32(self.numbers)
+            kept = live.take(numbers, mode="clip") & (numbers < len(live))
+        return self.with_hits(kept)
 
     def with_hits(self, kept: Column) -> Chunk:
         """Keep only the matches that the mask selects, and drop notifications that have no match left."""

@@ -43,6 +43,7 @@ from cluster.connection_point.delivery.queue.conflation import KeyAttributes, Ne
 from cluster.connection_point.delivery.queue.drops import FEW_BYTES, DropLog
 from cluster.connection_point.delivery.queue.flight import Flight
 from cluster.connection_point.delivery.queue.interface import Position, SessionQueue
+from cluster.empty import NO_DEQUE
 from cluster.language.queue_policy import (
     BLOCK,
     DISCONNECT,
@@ -120,7 +121,7 @@ class Outbox(SessionQueue):
         self._droppable: OrderedDict[int, _QueuedStretch] = OrderedDict()
         self._messages = self._bytes = 0  # totals of _queue
         # The tail of _queue that exceeds the limit and blocks publishers, with its totals.
-        self._beyond: deque[_QueuedStretch] = deque()
+        self._beyond: deque[_QueuedStretch] = NO_DEQUE
         self._beyond_messages = self._beyond_bytes = 0
         self._fresh: deque[_QueuedStretch] = deque()  # pushed, but the policies are not applied yet
         self._fresh_messages = self._fresh_bytes = 0
@@ -176,7 +177,7 @@ class Outbox(SessionQueue):
         """
         self._pushed = Position(self._pushed + 1)
         self._fresh.append(_QueuedStretch(self._pushed, chunk))
-        self._fresh_messages += len(chunk)
+        self._fresh_messages += len(chunk.run) >> 2
         self._fresh_bytes += chunk.size
         if not self._fits() and self.flight.credit <= 0:
             self._take_in()
@@ -426,6 +427,7 @@ class Outbox(SessionQueue):
 
     def _set_beyond(self, entry: _QueuedStretch) -> None:
         entry.beyond = True
+        self._beyond = self._beyond or deque()
         self._beyond.append(entry)
         self._beyond_messages += len(entry.chunk)
         self._beyond_bytes += entry.chunk.size

@@ -419,6 +419,6 @@ def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> T
 
 def _filters_of(session: Session) -> ContextFilters:
     if session.context_filters is None:
-        valid = set() if session.durable is None else session.durable.context_valid
+        valid = set() if session.durable is None else session.durable.share_context_valid()
         session.context_filters = ContextFilters(session.context, valid)
     return session.context_filters

@@ -55,7 +55,7 @@ class Moved:
 
     def pass_time(self, *moments_s: float) -> None:
         for moment in moments_s:
-            self.homes.expire_marks(round(1000 * moment))
+            self.session.expire_marks(round(1000 * moment), 1000 * AWAY_S)
         self.sync()
 
     @property
@@ -112,8 +112,8 @@ def test_another_incarnation_begins_it_anew() -> None:
 
 def test_a_crash_before_that_is_on_disk_brings_them_back() -> None:
     moved = Moved()
-    moved.homes.expire_marks(1000)
-    moved.homes.expire_marks(1001 + 1000 * AWAY_S)
+    moved.session.expire_marks(1000, 1000 * AWAY_S)
+    moved.session.expire_marks(1001 + 1000 * AWAY_S, 1000 * AWAY_S)
     assert moved.session.marks is None
     moved.restart()
     assert moved.remembers

@@ -1,0 +1,141 @@
+"""What a persistent device costs does not depend on the size of its fleet. Work is counted, not timed."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+
+import pytest
+
+from cluster.connection_point.clients import sweep
+from cluster.connection_point.durable import deadlines
+from cluster.connection_point.inspection import session_totals
+from cluster.empty import NO_DEQUE, NO_DICT, NO_SET
+from cluster.messages import ClientClosed, ClientConnected
+from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest, Will
+from cluster.mqtt.reader import KnownTopics
+from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.unit.mqtt.test_cost import calls_of
+from tests.unit.mqtt.test_many_devices import Fleet
+
+SMALL, LARGE = 10, 80
+
+
+@pytest.fixture(autouse=True)
+def no_fleet_is_small(monkeypatch):
+    """Disable the shortcuts for a few sessions, so that a test needs few."""
+    monkeypatch.setattr(sweep, "BATCH_MIN", 1)
+    monkeypatch.setattr(session_totals, "EXACT_SESSIONS", 0)
+
+
+def connect(fleet, numbers, **login):
+    for number in numbers:
+        fleet.assembly.feed(fleet.peer, ClientConnected(number, protocol="mqtt"))
+        fleet.send({number: ConnectPacket(version=5, client_id=f"d{number % 1000}", **(PERSISTENT | login))})
+    fleet.settle()
+
+
+def subscribe(fleet, numbers):
+    fleet.send({number: SubscribePacket(1, (TopicRequest(f"to/{number}", 1),)) for number in numbers})
+    fleet.settle()
+
+
+def exchange(fleet, numbers):
+    """Let each device publish a message to itself, and acknowledge it."""
+    fleet.send({number: PublishPacket(f"to/{number}", b"1", 1, packet_id=1) for number in numbers})
+    fleet.settle()
+    fleet.send({number: b"\x40\2" + fleet.got(number)[-1].packet_id.to_bytes(2) for number in numbers})
+    fleet.settle()
+
+
+def disconnect(fleet, numbers):
+    for number in numbers:
+        fleet.assembly.feed(fleet.peer, ClientClosed(number))
+    fleet.settle()
+
+
+def join(fleet, numbers):
+    for step in (connect, subscribe, exchange):
+        step(fleet, numbers)
+    fleet.wait(2500)
+    fleet.written.clear()
+
+
+def test_the_work_per_event_is_the_same_in_a_larger_fleet():
+    def costs(fleet, number):
+        steps = {step.__name__: step for step in (connect, subscribe, exchange, disconnect)}
+        found = {name: calls_of(lambda step=step: step(fleet, [number])) for name, step in steps.items()}
+        return found | {"resume": calls_of(lambda: connect(fleet, [1000 + number])), "gauges": calls_of(fleet.gauges)}
+
+    fleet = Fleet(0)
+    join(fleet, range(1, SMALL))
+    small, idle = costs(fleet, 998), calls_of(lambda: fleet.wait(10_000))
+    join(fleet, range(SMALL, LARGE))
+    large = costs(fleet, 999)
+    assert not {name: (calls, large[name]) for name, calls in small.items() if large[name] > 1.05 * calls}
+    fleet.wait(2000)
+    assert calls_of(lambda: fleet.wait(10_000)) - idle <= 10 * 3 * (LARGE - SMALL), "calls per device and second"
+    assert fleet.gauges()["subscriptions"] == LARGE + 2
+
+
+@pytest.mark.slow
+def test_memory_per_device():
+    fleet = Fleet(0)
+    join(fleet, range(1, 50))
+    tracemalloc.start()
+    try:
+        join(fleet, range(50, 250))
+        gc.collect()
+        assert tracemalloc.get_traced_memory()[0] <= 200 * 13_000  # this includes the simulated disk
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_will_and_an_expiry_do_not_wait_for_the_sweep(monkeypatch):
+    monkeypatch.setattr(deadlines, "PASS_MS", 1 << 30)
+    fleet = Fleet(0)
+    connect(fleet, range(1, 30))
+    will = Will("gone", b"1", 0, False, Properties(will_delay_interval=2))
+    connect(fleet, [30], will=will, properties=Properties(session_expiry_interval=4))
+    disconnect(fleet, [30])
+    seen = []
+    for _ in range(3):
+        fleet.wait(1900)
+        seen.append((len(fleet.got(0)), fleet.gauges()["durable_sessions"]))
+    assert seen == [(0, 30), (1, 30), (1, 29)]
+
+
+def test_the_totals_follow_the_queue_and_the_end_of_a_resting_session():
+    fleet = Fleet(0)
+    join(fleet, range(1, 4))
+    disconnect(fleet, [1])
+    fleet.send({0: PublishPacket("to/1", b"1")})
+    fleet.wait(2100)
+    assert (fleet.gauges()["durable_queued"], fleet.gauges()["subscriptions"]) == (1, 4)
+    connect(fleet, [1001], clean_start=True, properties=Properties())
+    fleet.wait(2100)
+    assert (fleet.gauges()["durable_queued"], fleet.gauges()["subscriptions"]) == (0, 3)
+
+
+def test_a_restored_session_needs_no_memory_mapping():
+    """A process may have only 65,530 of them."""
+    site = Site()
+    site.device("device", "a", **PERSISTENT)
+    site.crash(peer := site.assembly.connection_points()[0])
+    site.wait(3)
+    (session,) = site.assembly.roles[peer].machine.parts.table.sessions.values()
+    assert session.subscriptions.live.nbytes <= 64
+
+
+@pytest.mark.slow
+def test_the_topics_of_100_000_devices_stay_cached():
+    topics = KnownTopics()
+    for number in range(100_000):
+        topics.check(b"sites/madrid/devices/%d/readings" % number)
+    assert len(topics.names) == 100_000
+
+
+def test_nothing_can_be_added_to_a_shared_empty_container():
+    for add in (lambda: NO_DICT.setdefault(1), lambda: NO_SET.add(1), lambda: NO_DEQUE.append(1)):
+        with pytest.raises(AssertionError):
+            add()
