@@ -47,6 +47,8 @@ class RunningBroker(NamedTuple):
     """The ancestor of all the broker's processes. For Kittiwake, these include Ray's, the web server and the sinks."""
     slices: Callable[[], Awaitable[SliceStatus]] | None = None
     """Returns the current status of Kittiwake's slices; None for other brokers."""
+    status: Callable[[], Awaitable[dict[str, Any]]] | None = None
+    """Returns the document of `kittiwake status`; None for other brokers."""
 
 
 def command_of(name: str, port: int = 0) -> list[str] | None:
@@ -112,14 +114,14 @@ async def own_broker(
     """
     from bench.common.load import PATIENT
 
-    port = free_ports(1)
+    port = free_ports(sections.get("layers", {}).get("connection_points", 1))
     sections["mqtt"] = sections.get("mqtt", {}) | {"port": port}
     if gather_ms is not None:
         sections["flow"] = {"gather_ms": gather_ms}
     if command == "up":
-        sections |= {"web": {"port": 0}, "timing": {"role_lost_ms": PATIENT.role_lost_ms}}
+        sections = {"web": {"port": 0}, "timing": {"role_lost_ms": PATIENT.role_lost_ms}} | sections
 
-    async def slices() -> SliceStatus:
+    async def status() -> dict[str, Any]:
         await asyncio.sleep(HEARTBEAT_S)
         # The checkout's own command asks, because another version's coordinator may not understand this one.
         words = [*KITTIWAKE, "status", "--json", "--config", str(Path(directory, "config.yaml"))]
@@ -128,13 +130,16 @@ async def own_broker(
         )
         if not done.stdout:
             raise RuntimeError(f"the broker of {checkout} has no status: {done.stderr}")
-        rows = sorted(json.loads(done.stdout)["members"], key=lambda row: row["layer"] != "connection_point")
+        return dict(json.loads(done.stdout))
+
+    async def slices() -> SliceStatus:
+        rows = sorted((await status())["members"], key=lambda row: row["layer"] != "connection_point")
         batches = sum(row.get("counters", {}).get("batches", 0) for row in rows if row["layer"] == "access_point")
         return SliceStatus(list(dict.fromkeys(row["pid"] for row in rows if "pid" in row)), batches)
 
     async with command_process(command, directory, checkout, **sections) as (process, _):
         pids = (await slices()).pids if command == "up" else [process.pid]
-        yield RunningBroker(port, pids, process.pid, slices)
+        yield RunningBroker(port, pids, process.pid, slices, status)
 
 
 def inside(checkout: Path) -> dict[str, Any]:

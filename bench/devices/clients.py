@@ -10,6 +10,7 @@ from typing import Any
 
 TOPIC = "devices"
 CONNECT, CONNACK, PUBLISH, PUBACK, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x40, 0x82, 0x90
+DUPLICATE = 0x08
 
 
 class DeviceClient(asyncio.Protocol, ABC):
@@ -153,7 +154,7 @@ class PersistentClient(DeviceClient):
         payloads, replies = [], []
         at = 0
         while at + 2 <= len(data) and (end := at + 2 + data[at + 1]) <= len(data):
-            if data[at] == PUBLISH | 2:
+            if data[at] & ~DUPLICATE == PUBLISH | 2:
                 begin = at + 6 + data[at + 3]
                 replies.append(mqtt_packet(PUBACK, data[begin - 2 : begin]))
                 payloads.append(data[begin:end])

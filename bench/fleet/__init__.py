@@ -1,0 +1,1 @@
+"""The cost of a large fleet of persistent devices: see `command.py`."""

@@ -1,0 +1,213 @@
+"""Measure what each persistent MQTT device costs as a fleet grows, beside Mosquitto and another checkout.
+
+    uv run python -m bench.fleet --baseline ../older-checkout                  # 10,000 and 100,000 devices
+    uv run python -m bench.fleet --edge --devices 1800 18000 --seconds 10      # the single-process broker
+
+Every device has a real socket, a persistent session without a keep-alive, and one QoS 1 subscription to its own topic.
+A process can hold only as many sockets as its open-file limit allows. So a cluster gets as many connection points as
+the largest fleet needs, for all sizes, with one load process each. Mosquitto and the edge are one process, and their
+fleet is cut to what fits: see the column `devices`. CPU time and memory are those of all the broker's processes.
+
+    connect_us      CPU time to connect one device and subscribe it
+    message_us      CPU time per QoS 1 message that a device publishes and receives, at `--rate` for the whole fleet
+    idle_us         CPU time per device and second without traffic, above that of the broker without devices
+    device_kb       growth of the resident memory per device, once all have subscribed
+    used_kb         the same after each device has published and received a message
+    reconnect_s     all devices drop their connections at once: the time until the last is logged in again
+    attempts        their mean number of attempts
+    missing         messages that did not arrive, including one that is sent to each device while it reconnects
+    recoveries      how often the cluster has declared a slice dead, with the default `timing.role_lost_ms`
+    gc_ms           CPU time of the longest garbage collection
+
+The exit status is 1 if this checkout's broker failed, lost a message or declared a slice dead.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import os
+import sys
+import tempfile
+import time
+from collections.abc import Awaitable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any, TypeVar
+from unittest.mock import patch
+
+from actors.listener.open_files import RESERVED, allow_open_files
+from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.common.process import process_tree, rss_mb
+from bench.common.workers import Workers
+from bench.devices.measuring import cpu_time
+from bench.fleet.load import devices
+
+T = TypeVar("T")
+Row = dict[str, Any]
+
+OWN = "kittiwake"
+PROBE = Path(__file__).with_name("probe")
+SPARE_SOCKETS = 600
+"""Connections kept free in each process, for the senders and for old connections that the broker has yet to close."""
+GROWTH_GOAL, MEMORY_GOAL, PAUSE_GOAL = 1.3, 0.5, 0.2
+
+
+async def measure(broker: RunningBroker, ports: list[int], row: Row, options: argparse.Namespace) -> None:
+    """Run all phases with `row["devices"]` devices, and add the results to the row as they come."""
+    workers, count = Workers(), row["devices"] // len(ports)
+    row["devices"] = total = count * len(ports)
+
+    async def phase(*order: Any) -> list[Any]:
+        for name in workers.pids:
+            workers.send(name, order)
+        limit_s = 4 * options.timeout + total / options.rate + options.seconds
+        return [await workers.receive(name, limit_s) for name in workers.pids]
+
+    async def cpu_us(work: Awaitable[T]) -> tuple[float, T]:
+        async with cpu_time(lambda: process_tree(broker.root_pid)) as used_s:
+            result = await work
+        return 1e6 * sum(used_s.values()), result
+
+    async def idle_us() -> float:
+        await asyncio.sleep(options.seconds / 4)  # for the work that the last phase has left
+        return (await cpu_us(asyncio.sleep(options.seconds)))[0] / options.seconds
+
+    def memory_kb() -> float:
+        return 1e3 * sum(map(rss_mb, process_tree(broker.root_pid)))
+
+    try:
+        for at, port in enumerate(ports):
+            workers.start(f"load process {at}", devices, f"d{at}", count, port, ports[at - 1], options.timeout)
+        row["missing"] = sum(await phase("warm_up"))
+        empty_us, empty_kb = await idle_us(), memory_kb()
+        row["connect_us"] = round((await cpu_us(phase("join")))[0] / total)
+        row["idle_us"] = round((await idle_us() - empty_us) / total, 2)
+        row["device_kb"] = round((memory_kb() - empty_kb) / total, 1)
+        rate = options.rate / len(ports)
+        row["missing"] += sum(await phase("publish", rate, count))  # a connection's first message costs more
+        row["used_kb"] = round((memory_kb() - empty_kb) / total, 1)
+        each = max(round(rate * options.seconds), 1)
+        used_us, missing = await cpu_us(phase("publish", rate, each))
+        row["message_us"] = round(used_us / each / len(ports))
+        row["missing"] += sum(missing)
+        lost, back_s, attempts = zip(*await phase("reconnect"), strict=True)
+        row["missing"] += sum(lost)
+        row["reconnect_s"], row["attempts"] = round(max(back_s), 1), round(sum(attempts) / total, 2)
+    finally:
+        for name in workers.pids:
+            with contextlib.suppress(OSError):  # the process has failed
+                workers.send(name, None)
+        await asyncio.to_thread(workers.close)
+
+
+def start(
+    name: str, count: int, directory: str, options: argparse.Namespace
+) -> AbstractAsyncContextManager[RunningBroker]:
+    if name == "mosquitto":
+        return other_broker(name, directory)
+    # An older checkout's default limit refuses a fleet.
+    sections: dict[str, Any] = {} if name == OWN else {"durable": {"sessions": 2 * count}}
+    if not options.edge:
+        sections |= {"layers": {"connection_points": options.connection_points}, "timing": {}}
+        if name == OWN:
+            sections["processes"] = {"placement": "separate"}
+    checkout = THIS_CHECKOUT if name == OWN else options.baseline
+    return own_broker("edge" if options.edge else "up", directory, None, checkout, **sections)
+
+
+async def row_of(name: str, count: int, directory: str, options: argparse.Namespace) -> Row:
+    """Measure one broker with one fleet. A failure is reported in the row, after the results so far."""
+    row: Row = {"broker": name, "devices": count}
+    pauses = Path(directory, "pauses")
+    pauses.mkdir()
+    probed = {
+        "BENCH_PAUSES": str(pauses),
+        "PYTHONPATH": os.pathsep.join(filter(None, [str(PROBE), os.getenv("PYTHONPATH")])),
+    }
+    async with contextlib.AsyncExitStack() as stack:
+        with patch.dict(os.environ, probed):
+            broker = await stack.enter_async_context(start(name, count, directory, options))
+        status = None if options.edge else broker.status
+        ports = [broker.port]
+        if status is not None:
+            members = (await status())["members"]
+            ports = [int(one["mqtt_address"].rpartition(":")[2]) for one in members if one.get("mqtt_address")]
+        began_s = time.monotonic()
+        try:
+            await measure(broker, ports, row, options)
+            if status is not None:
+                row["recoveries"] = len((await status())["recoveries"])
+        except (RuntimeError, OSError) as error:
+            row["failure"] = str(error)
+        if name != "mosquitto":
+            lines = [line.split() for file in pauses.iterdir() for line in file.read_text().splitlines()]
+            row["gc_ms"] = round(1e3 * max((float(took) for at, took in lines if float(at) > began_s), default=0), 1)
+    return row
+
+
+def goals(rows: list[Row]) -> dict[str, dict[str, float]]:
+    """Compare the largest fleet with the smallest, and with the baseline's largest that has the result."""
+    own = [row for row in rows if row["broker"] == OWN]
+    found = {}
+
+    def compare(title: str, key: str, row: Row, other: Row, goal: float) -> None:
+        if key in row and other.get(key, 0) > 0:
+            found[title] = {"times": round(row[key] / other[key], 2), "goal_at_most": goal}
+
+    for key in ("connect_us", "message_us", "idle_us") if len(own) > 1 else ():
+        compare(f"{key}, largest to smallest", key, own[-1], own[0], GROWTH_GOAL)
+    for row, other in zip(own, (row for row in rows if row["broker"] == "baseline"), strict=False):
+        for key, goal in (("device_kb", MEMORY_GOAL), ("used_kb", MEMORY_GOAL), ("gc_ms", PAUSE_GOAL)):
+            compare(f"{key}, to the baseline", key, row, other, goal)
+    return found
+
+
+async def all_rows(options: argparse.Namespace, sockets: int) -> list[Row]:
+    rows = []
+    for name in (*options.beside, *(["baseline"] if options.baseline else []), OWN):
+        if name == "mosquitto" and command_of(name) is None:
+            print("bench.fleet: mosquitto is not installed; skipping it")
+            continue
+        most = sockets * (1 if options.edge or name == "mosquitto" else options.connection_points)
+        for count in sorted({min(count, most) for count in options.devices}):
+            with tempfile.TemporaryDirectory(prefix="kittiwake-fleet-") as directory:
+                rows.append(await row_of(name, count, directory, options))
+            print(rows[-1], flush=True)
+    return rows
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="bench.fleet", description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--devices", type=int, nargs="+", default=[10_000, 100_000], help="sizes of the fleet")
+    parser.add_argument("--connection-points", type=int, help="default: as many as the largest fleet needs")
+    parser.add_argument("--rate", type=int, default=1000, help="messages per second of the whole fleet")
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration of the idle and the message phase")
+    parser.add_argument("--timeout", type=float, default=600.0, help="seconds to wait for logins and messages")
+    parser.add_argument("--edge", action="store_true", help="measure `kittiwake edge` instead of a cluster")
+    parser.add_argument("--beside", nargs="*", choices=["mosquitto"], default=["mosquitto"], help="other brokers")
+    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
+    parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    options = parser.parse_args(arguments)
+    limit = allow_open_files()
+    # One address has about 28,000 ports for connections to another, and each device needs a second one to reconnect.
+    sockets = min(limit - min(RESERVED + SPARE_SOCKETS, limit // 2), 20_000)
+    if options.connection_points is None:
+        options.connection_points = 1 if options.edge else -(-max(options.devices) // sockets)
+    if min(options.rate, options.seconds, options.timeout, options.connection_points) <= 0:
+        raise SystemExit("bench.fleet: every number must be positive")
+    if min(options.devices) < options.connection_points:
+        raise SystemExit("bench.fleet: every connection point needs a device")
+    if options.baseline and not (options.baseline / "actors").is_dir():
+        raise SystemExit(f"bench.fleet: {options.baseline} is not a checkout of Kittiwake")
+    with contextlib.redirect_stdout(sys.stderr):
+        rows = asyncio.run(all_rows(options, sockets))
+    results = {"connection_points": options.connection_points, "open_files": limit, "rate": options.rate}
+    named = {f"{row['broker']} with {row['devices']}": row for row in rows}
+    show(results | named | goals(rows) | {"environment": environment()}, as_json=options.json)
+    return int(
+        any(row.get(key) for row in rows if row["broker"] == OWN for key in ("failure", "missing", "recoveries"))
+    )
