@@ -25,7 +25,7 @@ from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.folding.skips import REASONS
-from cluster.health import faults_in, verdict_lines
+from cluster.health import faults_in, verdict_lines, warnings_in
 from cluster.quantities import duration_text
 
 ADDRESSES = 4
@@ -45,8 +45,9 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     With ray.address, the status also lists the machines, and says whether any one of them may be lost now.
 
     Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, if a process is lost or
-    waiting for disk space or for the store, if data were lost recently, or if a sink, condition, uplink, link or table
-    with waiting data has made no progress for a minute. The last lines give each cause and the next step.
+    waiting for disk space or for the store, if a limit is reached, if data were lost recently, or if a sink, condition,
+    uplink, link or table with waiting data has made no progress for a minute. The last lines give each cause and the
+    next step, and warn of limits that are nearly reached.
 
     \b
     kittiwake status
@@ -69,7 +70,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
             click.echo(line)
         if verbose:
             click.echo("\n" + describe(document))
-        click.echo("\n".join(verdict_lines(faults_in(document))))
+        click.echo("\n".join(verdict_lines(faults_in(document), warnings_in(document))))
     ctx.exit(1 if document["health"] else 0)
 
 
@@ -112,7 +113,6 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *page_lines(view.status),
             *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
             *output_line(view.status, config),
-            *retained_line(view.status),
             *sink_lines(view.status),
             *pipeline_line(view.status),
             *uplink_line(config),
@@ -209,12 +209,6 @@ def output_line(document: Mapping[str, Any], config: Config) -> list[str]:
 def _members_with(document: Mapping[str, Any], gauge: str) -> list[str]:
     members = document.get("members", [])
     return [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get(gauge)]
-
-
-def retained_line(document: Mapping[str, Any]) -> list[str]:
-    full = _members_with(document, "valid_full")
-    advice = "New topics are not retained: raise valid.publications or valid.bytes"
-    return [f"THE RETAINED MESSAGES ARE AT THEIR LIMIT: {', '.join(full)}. {advice}"] if full else []
 
 
 def rules_line(document: Mapping[str, Any]) -> list[str]:

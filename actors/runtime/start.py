@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.mqtt_listeners import bind_listeners
 from actors.listener.mqtt_socket import WebRules
-from actors.listener.open_files import fit_to_open_files
+from actors.listener.open_files import fit_to_open_files, possible_connections
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
 from actors.runtime.following import CoordinatorFollower
@@ -284,6 +284,7 @@ def _prepare_connection_point(machine: Machine, measures: Measures, config: Conf
     assert isinstance(machine, ConnectionPoint), "only connection points serve clients"
     measures.answered = machine.answered
     machine.reloading.fit = fit_to_open_files
+    machine.parts.connections.possible = possible_connections(config.client_limits.connections)
     machine.parts.filter_parsing.has_worker = True
     machine.parts.gate.identity_listeners = config.identity_listeners
     machine.parts.gate.internal_secret = stored_secret(internal_secret(secret))

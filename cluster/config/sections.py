@@ -223,7 +223,7 @@ class Durable(Settings, frozen=True):
     """
 
     sessions: Annotated[int, Meta(ge=0)] | None = None
-    queue_messages: Positive = 250_000
+    queue_messages: Positive = 150_000
     queue_bytes: Positive = 64 << 20
     total_bytes: Positive = 1 << 30
     expires_s: Positive = 3600

@@ -21,6 +21,7 @@ from cluster.connection_point.clients.forwarded_clients import ForwardedClients
 from cluster.connection_point.clients.sdk_endpoint import ForwardingSdkEndpoint, SdkEndpoint
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.inspection.limit_watch import LimitWatch
 from cluster.connection_point.inspection.session_totals import SessionTotals
 from cluster.connection_point.journal import SaveBirth
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
@@ -112,6 +113,7 @@ class ConnectionPoint:
             ),
         )
         self._totals = SessionTotals(parts.table)
+        self._limit_watch = LimitWatch(config, parts)
         self._conditions = RunningConditions(
             config,
             parts.clock,
@@ -194,6 +196,7 @@ class ConnectionPoint:
                 for one in parts.journal.stored(upto):
                     if isinstance(one, DurableSession) and one.number in self._table.sessions:
                         self._table.touched[one.number] = self._table.sessions[one.number]
+                        self._limit_watch.queues[one] = None
                 parts.client_departure.schedule_check()
             case WritesWait(cause):
                 parts.journal.waits_for = cause
@@ -340,6 +343,8 @@ class ConnectionPoint:
         parts.interest.tick(former_ms)
         self._mqtt.tick(now_ms, now_ms - former_ms)
         self._totals.tick(now_ms - former_ms)
+        if now_ms // HOUSEKEEPING_MS != former_ms // HOUSEKEEPING_MS:
+            self._limit_watch.check()
         for notice in parts.payloads.losses.take_notices():
             self._out.append(Log(notice))
 
@@ -403,6 +408,7 @@ class ConnectionPoint:
         parts = self.parts
         return self.counters | {
             **self._totals.gauges(),
+            **self._limit_watch.gauges,
             "durable_sessions": len(parts.resident_sessions),
             "durable_arriving": len(parts.resident_sessions.arriving),
             "durable_bytes": parts.resident_sessions.usage.bytes,

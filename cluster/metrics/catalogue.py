@@ -432,6 +432,7 @@ STATE = (
         CONNECTION_POINT,
         "Bytes of unacknowledged notifications stored on disk for durable sessions.",
     ),
+    _gauge("limit_used_percent", CONNECTION_POINT, "Use of the nearest limit, which `kittiwake status` names from 80."),
     _gauge("valid_publications", CONNECTION_POINT, "Valid publications retained for later subscribers."),
     _gauge("valid_full", CONNECTION_POINT, "1 while there is no capacity to retain further topics or keys, else 0."),
     _gauge("valid_bytes", CONNECTION_POINT, "Memory used by valid publications."),

@@ -34,6 +34,16 @@ groups:
           description: >-
             Examples are a paused sink, a full disk and invalid privacy rules. `kittiwake status`, or for a link
             `kittiwake link status`, shows the problem and the next step.
+      # The delay outlasts a burst that fills a queue.
+      - alert: KittiwakeNearLimit
+        expr: kittiwake_limit_used_percent >= 80
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "connection point {{ $labels.slot }} uses {{ $value }} % of a limit"
+          description: >-
+            At 100 %, it refuses clients, retained messages or rule keys, or drops notifications. `kittiwake status`
+            names the setting.
 
   - name: kittiwake-objectives
     rules:

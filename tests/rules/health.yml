@@ -22,3 +22,14 @@ tests:
         eval_time: 18m
         exp_samples: [{labels: '{alertname="KittiwakeNeedsAttention", name="chat"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 25m, exp_samples: []}
+
+  - name: a limit is nearly reached
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_limit_used_percent{slot="0"}', values: '85x15'}
+      - {series: 'kittiwake_limit_used_percent{slot="1"}', values: '79x15'}
+    promql_expr_test:
+      - expr: 'count by (alertname, slot) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="KittiwakeNearLimit", slot="0"}', value: 1}]

@@ -25,6 +25,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.health import OPEN_FILES
 from cluster.messages.ids import SESSION_MASK
 from cluster.quota import may_take
 from cluster.users.gate import Gate
@@ -88,6 +89,8 @@ class Connections:
         self.forwarded_frame_bytes = mqtt_limits(config).forwarded_frame_bytes
         self.sockets: dict[int, SocketEndpoint] = {}
         """Endpoints of open sockets, by connection number, including those proxied to another connection point."""
+        self.possible: int | None = None
+        """The most connections that the open-file limit allows, if that is known."""
 
     @property
     def login_bytes(self) -> int:
@@ -114,8 +117,10 @@ class Connections:
         """Open a connection unless too many are open. If too many await their login, evict the oldest of those.
 
         The user is not known yet, so any connection may enter the reserve. `check_share` decides whether it stays.
+        Without users, only MQTT clients enter it, because they cannot be sent a reason before their CONNECT.
         """
-        is_full = max(len(self._table.connections) + 1, len(self.sockets)) > self._limits.connections + self._reserve
+        reserve = self._reserve if connection.is_mqtt or not self._gate.is_open else 0
+        is_full = max(len(self._table.connections) + 1, len(self.sockets)) > self._limits.connections + reserve
         if is_full and (self._gate.is_open or not self._waiting):
             self._admission.fail(self._clock.now_ms, self._out)
             bye = self._too_many()
@@ -139,10 +144,18 @@ class Connections:
 
     @property
     def _reserve(self) -> int:
-        return 0 if self._gate.is_open else min(self._limits.connections // 16 + 1, RESERVE_MAX)
+        return min(self._limits.connections // 16 + 1, RESERVE_MAX)
+
+    @property
+    def _limited_by(self) -> str:
+        return OPEN_FILES if self._limits.connections == self.possible else "client_limits.connections"
 
     def _too_many(self) -> Bye:
-        return Bye("too_many", f"{self._limits.connections} connections are open (client_limits.connections)")
+        return Bye("too_many", f"{self._limits.connections} connections are open ({self._limited_by})")
+
+    def fill(self) -> tuple[str, float]:
+        """Return what limits the connections, and the used fraction of that limit."""
+        return self._limited_by, max(len(self._table.connections), len(self.sockets)) / self._limits.connections
 
     def add(self, connection: Connection) -> None:
         """Open a connection without checking the limits."""

@@ -156,7 +156,8 @@ class Login:
         if self.stops:
             raise Refusal("shutdown", "the cluster stops")
         is_new = hello.client_id not in self._table.by_client_id
-        if is_new and connection.permission.user and not hello.client_id.startswith(PUBLISHER_PREFIX):
+        may_be_in_reserve = bool(connection.permission.user) or connection.is_mqtt
+        if is_new and may_be_in_reserve and not hello.client_id.startswith(PUBLISHER_PREFIX):
             self._connections.check_share(connection, self._users[connection.permission.user])
         self.referrals.check(connection, hello)
         if hello.durable:

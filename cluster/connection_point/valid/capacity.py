@@ -48,7 +48,8 @@ class Usage:
     def count_shortage(self, settings: ValidSettings, user: str, times: int = 1) -> str | None:
         if may_take(user, limit=times * settings.publications, used=self.count, held=self.by_user.get(user, 0)):
             return None
-        return f"{self.count} publications are valid at this connection point, the limit is {settings.publications}"
+        limit = f"the limit is {settings.publications} (valid.publications)"
+        return f"{self.count} publications are valid at this connection point, {limit}"
 
     def byte_shortage(self, settings: ValidSettings, user: str, size: int, times: int = 1) -> str | None:
         limit, used, by_user = times * settings.bytes, self.bytes, self.bytes_by_user
@@ -57,8 +58,19 @@ class Usage:
             used -= max(by_user.get(self._largest, 0) - limit, 0)
         if may_take(user, size, limit=limit, used=used, held=by_user.get(user, 0)):
             return None
-        return f"the valid publications at this connection point take {self.bytes} bytes, the limit is {settings.bytes}"
+        taken = f"the valid publications at this connection point take {self.bytes} bytes"
+        return f"{taken}, the limit is {settings.bytes} (valid.bytes)"
 
-    def is_full(self, settings: ValidSettings) -> bool:
-        """Return whether the count is at its limit, or less than 2 % of the bytes are free."""
-        return self.count >= settings.publications or 50 * self.bytes >= 49 * settings.bytes
+    def fills(self, settings: ValidSettings) -> dict[str, float]:
+        """Return the used fraction of each limit. The bytes count as used up once less than 2 % are free."""
+        return {
+            "valid.publications": self.count / settings.publications,
+            "valid.bytes": 50 * self.bytes / (49 * settings.bytes),
+        }
+
+    def result_fills(self, settings: ValidSettings, sharer: str) -> dict[str, float]:
+        """Return the same for the quarter that the results of conditions, or of shared rules, may take."""
+        return {
+            "valid.publications": 4 * self.by_user[sharer] / settings.publications,
+            "valid.bytes": 4 * self.bytes_by_user[sharer] / settings.bytes,
+        }

@@ -125,7 +125,15 @@ class ValidPublications:
 
     @property
     def is_full(self) -> bool:
-        return self._decided_usage.is_full(self._settings)
+        return max(self._decided_usage.fills(self._settings).values()) >= 1
+
+    def fills(self) -> Iterator[tuple[str, float, str]]:
+        """Yield each setting, its used fraction, and who uses it if that is about a part of the limit."""
+        usage = self._decided_usage
+        yield from ((*one, "") for one in usage.fills(self._settings).items())
+        for sharer, kind in _RESULT_KINDS.items():
+            for one in usage.result_fills(self._settings, sharer).items():
+                yield *one, f"the results of {kind} (which may take a quarter)"
 
     def add(self, key: Key, valid: Kept, user_most: int | None = None, login: str = "") -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
@@ -151,9 +159,9 @@ class ValidPublications:
         is_own = holder is not None and sharer_of(holder[0]) == user
         reason = None if is_own else usage.user_shortage(user, user_most, times)
         if holder is None:
-            results, result_bytes = usage.by_user[user], usage.bytes_by_user[user]
-            if kind and (4 * results >= settings.publications or 4 * result_bytes >= settings.bytes):
-                reason = reason or f"the results of {kind} take a quarter of the room for valid publications"
+            for setting, fill in usage.result_fills(settings, user).items() if kind else ():
+                if fill >= 1:
+                    reason = reason or f"the results of {kind} take a quarter of {setting}"
             reason = reason or usage.count_shortage(settings, sharer, times)
         if holder is None or valid.size > self._valid[holder].size:
             reason = reason or usage.byte_shortage(settings, sharer, valid.size, times)

@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from actors.commands.status import retained_line
 from cluster import RejectedError
 from cluster.config import Config, Layers, ValidSettings
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
@@ -80,8 +79,6 @@ async def test_the_log_and_the_status_report_the_limit(monkeypatch):
         for key in "kl":
             with pytest.raises(RejectedError):
                 await retain(one, key, 0)
-        member = {"layer": "connection_point", "slot": 0, "counters": {"valid_full": gauge(cluster, "valid_full")}}
     (line,) = lines
     assert "client 'one' was delivered but not retained: 10 publications are valid" in line
-    assert "AT THEIR LIMIT: connection_point 0" in retained_line({"members": [member]})[0]
-    assert retained_line({"members": [member | {"counters": {"valid_full": 0}}]}) == []
+    assert "(valid.publications)" in line
