@@ -23,6 +23,7 @@ import msgspec
 
 from actors.backup.archive import BackupError
 from actors.uplink.gateway import HOME_IDS
+from cluster.conditions.parts import NUMBERS_APART, part_of
 from cluster.connection_point.durable.state import SavedState
 from cluster.folding.fold import FoldState
 from cluster.folding.records import HEAD
@@ -56,7 +57,7 @@ def rename_sessions(directory: Path) -> None:
                     fields[_NAME] = names[client_id]
                     database.execute("UPDATE sessions SET state = ? WHERE session = ?", (_encode(fields), session))
                     if client_id.startswith(PUBLISHER_PREFIX):
-                        _skip_numbers(database, session, emitted)
+                        _skip_numbers(database, session, emitted + part_of(client_id)[1] * NUMBERS_APART)
         except sqlite3.Error as error:
             raise BackupError(f"cannot restore {path.name}: {error}") from error
 

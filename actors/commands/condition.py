@@ -73,7 +73,7 @@ def define(name: str, filter: str, sources: tuple[str, ...], replace: bool, conf
 @json_option
 @cluster_option
 def list_conditions(config_path: str | None, as_json: bool) -> None:
-    """Show all conditions, and the rules that subscribers share.
+    """Show all conditions and the rules that subscribers share, and on how many cores each runs.
 
     \b
     kittiwake condition list
@@ -82,8 +82,9 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(found, indent=2))
         return
-    rows: list[tuple[str, ...]] = [("NAME", "STATE", "KIND", "USER", "OF", "FILTER AND RULE")]
-    rows += [tuple(_cell(one[key]) for key in ("name", "state", "kind", "user", "of", "text")) for one in found]
+    rows: list[tuple[str, ...]] = [("NAME", "STATE", "KIND", "USER", "OF", "RUNS ON", "FILTER AND RULE")]
+    columns = "name", "state", "kind", "user", "of", "runs_on", "text"
+    rows += [tuple(_cell((one | {"runs_on": _runs_on(one)})[key]) for key in columns) for one in found]
     click.echo(table(rows) if found else "no condition is defined")
 
 
@@ -101,7 +102,9 @@ def show(name: str, config_path: str | None, as_json: bool) -> None:
     if name not in known:
         raise KittiwakeError(f"there is no condition {name!r}")
     found = known[name] | {"taken_by": [other for other, one in known.items() if name in one["of"]]}
-    rows: list[tuple[str, ...]] = [(key.replace("_", " "), _cell(value)) for key, value in found.items()]
+    spread = [f"{one['share']:.0%} at connection point {one['connection_point']}" for one in found.get("spread", ())]
+    shown = found | {"spread": spread}
+    rows: list[tuple[str, ...]] = [(key.replace("_", " "), _cell(value)) for key, value in shown.items()]
     click.echo(json.dumps(found, indent=2) if as_json else table(rows))
 
 
@@ -137,6 +140,11 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     if not rules:
         raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}")
     click.echo(f"retired in {rules} rule{'s' * (rules != 1)}")
+
+
+def _runs_on(found: dict[str, Any]) -> str:
+    cores = len(found.get("spread", ()))  # a cluster of an earlier release reports none
+    return f"{cores} cores" if cores > 1 else f"1 core ({found['undivided']})" if cores else ""
 
 
 def _attribute(argument: str) -> tuple[str, bool | int | float | str]:

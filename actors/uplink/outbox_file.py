@@ -16,8 +16,8 @@ from actors.storage.full_disk import is_disk_full
 from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, Waiting
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
-FORMAT = 1
-"""The version of this database's format (SQLite's user_version)."""
+FORMAT = 2
+"""The version of this database's format (SQLite's user_version). Files of all earlier versions can be read."""
 RESERVE_BYTES = 64 << 20
 """The free space below which no readings are added, unless it is more than a tenth of the disk.
 

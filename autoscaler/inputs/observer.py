@@ -179,7 +179,7 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
         notifications_per_s=None if notifications is None else rate((earlier, report), notifications),
         subscriptions=counters.get("subscriptions") if peer.layer == MATCHER else None,
         changes_per_s=rate((earlier, report), "changes") if peer.layer == MATCHER else None,
-        divisible_per_s=rate((earlier, report), "folded_divisible") if peer.layer == CONNECTION_POINT else None,
+        divided_per_s=rate((earlier, report), "folded_divided") if peer.layer == CONNECTION_POINT else None,
         connections=counters.get("connections"),
         rss_bytes=counters.get("resident_bytes") or None,
     )

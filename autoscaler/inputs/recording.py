@@ -31,7 +31,7 @@ from autoscaler.inputs.signals import (
 )
 from cluster.errors import KittiwakeError, newer_format
 
-VERSION: Final = 2
+VERSION: Final = 3
 CLUSTER: Final = "cluster"
 
 SCHEMA: Final = pa.schema(
@@ -66,14 +66,14 @@ SCHEMA: Final = pa.schema(
         ("rss_bytes", pa.int64()),
         ("partition", pa.int32()),
         ("changes_per_s", pa.float64()),
-        ("divisible_per_s", pa.float64()),
+        ("divided_per_s", pa.float64()),
     ],
     metadata={"kittiwake.recording": str(VERSION), "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
 )
 
 _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
-LATER: Final = ("cores", "partition", "changes_per_s", "divisible_per_s", *(f"node_{name}" for name in _OF_NODE))
+LATER: Final = ("cores", "partition", "changes_per_s", "divided_per_s", *(f"node_{name}" for name in _OF_NODE))
 """Columns that older recordings may lack."""
 
 _OF_SLICE: Final = (
@@ -87,7 +87,7 @@ _OF_SLICE: Final = (
     "rss_bytes",
     "partition",
     "changes_per_s",
-    "divisible_per_s",
+    "divided_per_s",
 )
 
 Row = dict[str, Any]

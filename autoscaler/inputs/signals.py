@@ -67,8 +67,8 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     """
     changes_per_s: float | None = None
     """Subscriptions opened, updated or closed per second. Matchers only."""
-    divisible_per_s: float | None = None
-    """Readings per second processed by conditions that more connection points would share. Connection points only."""
+    divided_per_s: float | None = None
+    """Readings per second processed by conditions that are divided by key. Connection points only."""
 
 
 class NodeSignals(msgspec.Struct, frozen=True, kw_only=True):

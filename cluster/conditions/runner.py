@@ -46,6 +46,14 @@ def ending_instance(instance: int, slot: int) -> int:
     return generation_of(instance) << TIME_BITS | (instance + 1 + slot) % (1 << TIME_BITS)
 
 
+def part_instance(instance: int, distance: int) -> int:
+    """Return the publisher instance of the part whose number is `distance` above that of the part with `instance`.
+
+    The gap between two parts leaves space for `ending_instance`.
+    """
+    return generation_of(instance) << TIME_BITS | (instance + (distance << 12)) % (1 << TIME_BITS)
+
+
 def generation_of(instance: int) -> int:
     """Extract the version (generation) of a rule's definition from a publisher id made by `new_instance`."""
     return instance >> TIME_BITS
@@ -70,6 +78,8 @@ class ConditionRunner:
         self.definition = definition
         self.report: ConditionReport | None = None
         """The rule's status, for the coordinator; None until the connection point has answered the subscription."""
+        self.is_held = False
+        """Whether results must wait for those of another part of the condition. Call `publish` when that ends."""
         self._text = subscription_text(definition)
         self._writer = ResultWriter(definition, limits)
         self._frame_results = min(frame_results, FRAME_RESULTS)
@@ -101,10 +111,10 @@ class ConditionRunner:
                 self.report = ConditionReport(name, generation, "failed", frame.reason)
             case frames.Notify():
                 self._queue(frame, now_us)
-                return self._publish()
+                return self.publish()
             case frames.Acknowledged():
                 self._window, self._window_bytes = frame.window, frame.window_bytes
-                return [*self._settle(frame.upto), *self._publish()]
+                return [*self._settle(frame.upto), *self.publish()]
             case frames.Ping():
                 # Reply with Settle, not Pong: Pong promises that acknowledged publications are never resent, but after
                 # a crash they may be. Settle also stops a condition that is blocked by a slow subscriber from being
@@ -133,10 +143,10 @@ class ConditionRunner:
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
             self._waiting.append(QueuedResult(facts.number, position, publication, failure))
 
-    def _publish(self) -> list[frames.ClientFrame]:
+    def publish(self) -> list[frames.ClientFrame]:
         """Return Publish frames for as many waiting results as the flow-control window allows."""
         out: list[frames.ClientFrame] = []
-        while batch := self._next_batch():
+        while not self.is_held and (batch := self._next_batch()):
             payloads = [one.publication.payload for one in batch]
             keys = [one.publication.key for one in batch]
             out.append(

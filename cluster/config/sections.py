@@ -260,6 +260,8 @@ class FoldingSettings(Settings, frozen=True):
     `timing.machine_lost_ms` plus 0.5 seconds.
     conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session. Users
     who have few share a reserve of another quarter.
+    divide_keys: A condition with `per` is divided over the connection points once it has this many keys. null keeps
+    conditions on one core, unless they are divided already.
     shared_lease_s: A shared rule is removed about this long after its last subscription closes.
     reconnect_grace_s: After a restart, `silent` gives devices extra time to reconnect: as long as the broker was down,
     but at most this long.
@@ -278,6 +280,7 @@ class FoldingSettings(Settings, frozen=True):
     shared_lease_s: Positive = 3600
     reconnect_grace_s: Annotated[int, Meta(ge=0, le=86_400)] = 120
     private: dict[str, str] = {}
+    divide_keys: Positive | None = 1000
 
 
 class ChainedCondition(Settings, frozen=True):

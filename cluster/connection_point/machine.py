@@ -135,6 +135,7 @@ class ConnectionPoint:
                 config.client_limits.attributes,
             ),
             self._may_end_alarms,
+            parts.divisions,
         )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(

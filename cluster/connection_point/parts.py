@@ -35,6 +35,7 @@ from cluster.connection_point.publishing.finished_publishers import FinishedPubl
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
+from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.rules.conditions.requests import ConditionRequests
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.rules.folds import Folds
@@ -103,7 +104,6 @@ class Parts:
         self.payloads = payload_reader(config)
         folds = self.folds = Folds(clock, membership, table, out, counters, config, journal, channel, self.payloads)
         replays = self.replays = Replays(config, clock, membership, table, out, counters, journal, folds)
-        resumption = self.fold_resumption = FoldResumption(table, folds)
 
         # The path from clients to access points.
         validity = self.validity = Validity(slot, incarnation, config, channel.send, journal)
@@ -132,7 +132,11 @@ class Parts:
         connections = self.connections = Connections(
             config, clock, table, out, counters, gate, drop_reports, publication_intake.report_deferred, gone
         )
-        departure = self.client_departure = ClientDeparture(clock, membership, table, out, changes, validity)
+        divisions = self.divisions = Divisions(
+            config.folding.divide_keys, membership, table, out, channel, watermarks, resident_sessions, changes, folds
+        )
+        resumption = self.fold_resumption = FoldResumption(table, folds, divisions)
+        departure = self.client_departure = ClientDeparture(clock, membership, table, out, changes, validity, divisions)
         sessions = self.sessions = Sessions(
             config, clock, membership, table, out, counters, recent, incarnation, publication_intake
         )

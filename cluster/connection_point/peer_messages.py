@@ -75,6 +75,7 @@ from cluster.messages import (
     Users,
     slot_of,
 )
+from cluster.messages.conditions import DividePart
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
 from cluster.messages.relay import FindProgress, FoundProgress, SharedRuleSkipped
@@ -139,7 +140,7 @@ class PeerMessages:
                 parts.replays.cut_done(peer.slot, message)
             case PublishersFinished(publishers):
                 # The receiver of a migrating session needs the watermarks to find the notifications that both queued.
-                if not parts.session_sender.underway:
+                if not (parts.session_sender.underway or parts.divisions.underway):
                     parts.notification_intake.discard_publishers(publishers)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
@@ -154,6 +155,9 @@ class PeerMessages:
                 parts.login.began_elsewhere(client_id)
             case Definitions() | StartCondition():
                 self._conditions.instructed(message)
+            case DividePart():
+                if parts.login.takes_durable:
+                    parts.divisions.begin(message)
             case RetireDevice():
                 parts.folds.retire_for_coordinator(message)
             case ConditionAnswer():
@@ -276,7 +280,8 @@ class PeerMessages:
             case FoldsTaken():
                 parts.fold_moves.taken(content)
             case AboutHandover():
-                parts.session_sender.received(sender, content)
+                if not parts.divisions.received(content):
+                    parts.session_sender.received(sender, content)
             case BringSession() | HandSession() | KeepSession():
                 parts.session_receiver.received(sender, content)
             case _:

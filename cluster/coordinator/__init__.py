@@ -37,6 +37,7 @@
     queries            forwards `why`, `clients` and `usage` to the connection points
     definitions        the list of conditions and its access control
     retirements        asks the connection points to delete a device's rule state
+    divisions          spreads the keys of divided conditions over the connection points
     conditions         distributes and starts conditions, and expires leases
     users              distributes the user list
     reloads            keeps and distributes the changes to the configuration

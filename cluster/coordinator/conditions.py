@@ -10,18 +10,23 @@ coordinator restart resets them.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from cluster.conditions.definition import check_device, read_definition
+from cluster.conditions.parts import part_id, part_ids, why_undivided
 from cluster.config import Config
 from cluster.coordinator.definitions import DefinitionList
+from cluster.coordinator.divisions import DivisionPlanner
+from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.retirements import Retirements
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
+from cluster.folding.keys import BUCKETS
 from cluster.messages import (
     CONNECTION_POINT,
     ConditionAnswer,
@@ -33,8 +38,7 @@ from cluster.messages import (
     Send,
     StartCondition,
 )
-from cluster.messages.conditions import Device, DeviceRetired
-from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.messages.conditions import Device, DeviceRetired, PartReport
 
 START_AGAIN_MS = 500
 
@@ -68,9 +72,19 @@ class AwaitedChange(NamedTuple):
 
 
 class ConditionKeeper:
-    """Sends the condition list to the connection points, starts conditions, and expires unused shared rules."""
+    """Sends the condition list to the connection points, starts conditions, and expires unused shared rules.
 
-    def __init__(self, shared: SharedState, config: Config, roster: Roster) -> None:
+    Args:
+        flush: Starts a view change that changes no slices.
+    """
+
+    def __init__(
+        self, shared: SharedState, config: Config, roster: Roster, operations: Operations, flush: Callable[[], None]
+    ) -> None:
+        self._operations = operations
+        self._flush = flush
+        self._planner = DivisionPlanner(shared, self._new_part_number)
+        self._divide_keys = config.folding.divide_keys
         self._shared = shared
         self._roster = roster
         self._limits = config.filter_limits
@@ -98,7 +112,7 @@ class ConditionKeeper:
         self._distribute()
 
     def take(
-        self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce | DeviceRetired
+        self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce | DeviceRetired | PartReport
     ) -> None:
         """Handle a connection point's request or report about conditions."""
         match message:
@@ -109,6 +123,11 @@ class ConditionKeeper:
                     self._send(peer, ConditionAnswer(message.number, [], error.code, error.reason, error.limit))
             case ConditionReport():
                 self._list.reported(message)
+            case PartReport(event="held"):
+                if self._operations.is_idle:
+                    self._flush()
+            case PartReport():
+                self._list.divided(message)
             case DeviceRetired():
                 self._retirements.replied(peer, message)
             case DefinitionsInForce(version):
@@ -175,9 +194,26 @@ class ConditionKeeper:
         }
 
     def _described(self, one: Definition) -> dict[str, Any]:
-        homes = self._shared.sessions.kept_at(PUBLISHER_PREFIX + one.name)
+        shares: dict[int, int] = {}
+        for number, buckets in [(part.number, part.buckets.bit_count()) for part in one.parts] or [(0, BUCKETS)]:
+            for slot in self._shared.sessions.kept_at(part_id(one.name, number))[-1:] if buckets else ():
+                shares[slot] = shares.get(slot, 0) + buckets
         fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
-        return {field: getattr(one, field) for field in fields} | {"connection_point": homes[-1] if homes else None}
+        return {field: getattr(one, field) for field in fields} | {
+            "connection_point": next(iter(shares), None),
+            "spread": [{"connection_point": slot, "share": shares[slot] / BUCKETS} for slot in sorted(shares)],
+            "undivided": self._why_undivided(one) if len(shares) == 1 else "",
+        }
+
+    def _why_undivided(self, one: Definition) -> str:
+        if reason := why_undivided(one):
+            return reason
+        if len(self._connection_points()) == 1:
+            return "the cluster has one connection point"
+        if one.parts:
+            return "it is about to be divided"
+        keys = self._divide_keys
+        return "folding.divide_keys is null" if keys is None else f"it has fewer than {keys:,} keys"
 
     def tick(self) -> None:
         """Remove shared rules whose lease has expired, and start conditions that have no session."""
@@ -190,6 +226,15 @@ class ConditionKeeper:
             if now_ms - self._renewed_ms[name] > self._lease_ms:
                 self._list.discard(name)
         self._advance()
+        # Once the list is in force, no giver can restart with a division that the list has finished.
+        is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_idle
+        if is_due and self._is_whole and self._version_in_force() == self._distributed:
+            self._planner.propose()
+
+    def _new_part_number(self) -> int:
+        self._shared.stored.conditions_version += 1
+        self._distribute()
+        return self._distributed
 
     @property
     def _is_whole(self) -> bool:
@@ -225,9 +270,9 @@ class ConditionKeeper:
         load: dict[Peer, int] = {}
         serving = [peer for peer in self._connection_points() if shared.records[peer].accepts_clients]
         for one in list(self._list.by_name.values()):
-            if one.is_stopped or shared.sessions.kept_at(PUBLISHER_PREFIX + one.name):
+            if one.is_stopped or all(map(shared.sessions.kept_at, part_ids(one))):
                 continue
-            if one.state == "running":
+            if one.state == "running" or one.parts:
                 self._list.reported(ConditionReport(one.name, one.generation, "lost"))
                 self._distribute()
             elif one.restarted and any(shared.records[peer].conditions_version < one.generation for peer in serving):

@@ -7,10 +7,11 @@ from msgspec.structs import replace
 from cluster.conditions.chains import check_sources
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
+from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
 from cluster.messages import ConditionReport, Definition
-from cluster.messages.conditions import ConditionState
+from cluster.messages.conditions import ConditionState, PartReport
 from cluster.quota import may_take
 from cluster.users.document import UsersDocument, decode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission, permission_in
@@ -148,6 +149,14 @@ class DefinitionList:
         elif one.state == "starting":
             self._put(replace(one, state="running"))
 
+    def divided(self, report: PartReport) -> None:
+        """Update a condition's parts from a connection point's report."""
+        one = self.by_name.get(report.name)
+        if one is not None and one.generation == report.generation:
+            parts = parts_after(one.parts, report)
+            if parts != one.parts:
+                self._put(replace(one, parts=parts))
+
     def discard(self, name: str) -> None:
         """Remove a condition without checking permissions or dependents."""
         del self.by_name[name]
@@ -161,7 +170,7 @@ class DefinitionList:
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.state == "running")
         generation = self._stored.conditions_version + 1
-        self._put(replace(definition, generation=generation, restarted=restarted, state=state, reason=reason))
+        self._put(replace(definition, generation=generation, restarted=restarted, state=state, reason=reason, parts=()))
 
     def _put(self, definition: Definition) -> None:
         self.by_name[definition.name] = definition

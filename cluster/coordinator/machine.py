@@ -110,6 +110,7 @@ from cluster.messages import (
     Tick,
     UsersInForce,
 )
+from cluster.messages.conditions import PartReport
 from cluster.metrics.observed import Observed
 
 
@@ -154,7 +155,7 @@ class Coordinator:
         leavers = self._leavers = Leavers(shared, roster)
         steps = self._steps = Steps(shared, roster, operations, newcomers, leavers, waves)
         scaling = ScaleRequests(shared, operations, waves, steps, config)
-        conditions = self._conditions = ConditionKeeper(shared, config, roster)
+        conditions = self._conditions = ConditionKeeper(shared, config, roster, operations, steps.flush)
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)
         recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
@@ -319,7 +320,7 @@ class Coordinator:
                 self._logins.take(peer, message)
             case TakeoverBarrier():
                 self._logins.route(message)
-            case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired():
+            case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired() | PartReport():
                 self._conditions.take(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)

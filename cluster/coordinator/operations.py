@@ -88,8 +88,8 @@ class Operations:
             self._shared.out.append(Log(f"the {operation.placement} (operation {operation.number}) {outcome}"))
 
     def attach_transition(self) -> None:
-        """Note that the membership change now starting is a step of the current scaling operation."""
-        self._of_step = self.present
+        """Note that the membership change now starting is a step of the running scaling operation, if any."""
+        self._of_step = self.present if self.running else None
 
     def account(self, transition: Transition, *, committed: bool) -> bool:
         """Add a membership change to the history of its scaling operation. Return False if it belongs to none.

@@ -26,6 +26,8 @@ class Retirement:
     """Called with the number of rules that had state for the device."""
     confirmed: set[Peer] = field(default_factory=set)
     rules: int = 0
+    divided: set[str] = field(default_factory=set)
+    """The divided conditions that `rules` includes."""
     asked_ms: int | None = None
 
 
@@ -57,7 +59,8 @@ class Retirements:
         retirement = self._pending.get(reply.number)
         if retirement is None:
             return
-        retirement.rules += reply.rules
+        retirement.rules += reply.rules + len(set(reply.divided) - retirement.divided)
+        retirement.divided.update(reply.divided)
         if reply.is_complete:
             retirement.confirmed.add(peer)
         else:

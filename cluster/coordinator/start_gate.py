@@ -15,11 +15,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
+from cluster.conditions.parts import part_ids
 from cluster.config import Config
 from cluster.coordinator.records import State
 from cluster.coordinator.sinks import SinkReports
 from cluster.messages import AdmitPublishers, Send
-from cluster.wire.results import PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
     from cluster.coordinator.shared import SharedState
@@ -80,7 +80,7 @@ class StartGate:
         shared = self._shared
         missing = {"the uplink": True} if self.awaits_uplink else {}
         for name, one in shared.stored.conditions.items():
-            is_ready = one.state == "running" and shared.sessions.kept_at(PUBLISHER_PREFIX + name)
+            is_ready = one.state == "running" and all(map(shared.sessions.kept_at, part_ids(one)))
             if not is_ready and not one.is_stopped and one.kind != "shared":
                 missing[f"condition {name}"] = True
         for name, row in self._sinks.answer()["sinks"].items() if self._awaits_sinks else ():

@@ -92,6 +92,11 @@ class Steps:
         # Changing only the epoch flushes the notifications that are in flight to migrated clients.
         return View(Epoch(shared.stored.epoch + 1), before.members, before.owners)
 
+    def flush(self) -> None:
+        """Start a view change that changes only the epoch, as a barrier. The cluster must be idle."""
+        before = self._shared.in_force
+        self._begin(View(Epoch(self._shared.stored.epoch + 1), before.members, before.owners))
+
     def _begin(self, view: View) -> None:
         shared = self._shared
         before = shared.in_force
@@ -100,7 +105,8 @@ class Steps:
         shared.persist()
         peers = tuple(sorted({member.peer for member in (*before.members, *view.members)}))
         self._operations.attach_transition()
-        shared.transition = Transition(before, view, peers, shared.stored.strategy == "stop_swap", shared.now_ms)
+        stops = self._operations.running and shared.stored.strategy == "stop_swap"
+        shared.transition = Transition(before, view, peers, stops, shared.now_ms)
         shared.out += shared.transition.start()
 
     def resume(self, peers: tuple[Peer, ...], reason: str) -> None:

@@ -149,7 +149,7 @@ class DeviceRetired(Message, frozen=True, array_like=True, tag=117, gc=False):
     """The number of rules that had state for the device, without those in `divided`."""
     is_complete: bool
     """False if some rule's state was unavailable, because its session is migrating."""
-    divided: list[str] = []
+    divided: tuple[str, ...] = ()
     """The divided conditions that had such state. Other connection points may name them too."""
 
 

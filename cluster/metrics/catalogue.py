@@ -453,6 +453,11 @@ STATE = (
     _gauge("fold_bytes", CONNECTION_POINT, "Approximate memory used by rule state."),
     _counter("folded", CONNECTION_POINT, "Matching publications processed by rules."),
     _counter(
+        "folded_divided",
+        CONNECTION_POINT,
+        "Matching publications processed by conditions that are divided by key.",
+    ),
+    _counter(
         "rule_skipped",
         CONNECTION_POINT,
         "Matching publications that a rule could not use, for example because their time is invalid or too old.",

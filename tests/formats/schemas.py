@@ -30,6 +30,7 @@ from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.past import replay
+from cluster.connection_point.rules.conditions.divisions import Cut
 from cluster.connection_point.rules.folded_subscription import FoldStatus
 from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.folding import fold
@@ -123,7 +124,7 @@ def formats():
         outbox = describe_tables(Path(folder, "outbox.db"))
     outbox += describe_types(state=State, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
-    sessions += describe_types(birth=SavedBirth)
+    sessions += describe_types(birth=SavedBirth, cut=Cut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
     others = [
         Format("sessions", session_store.FORMAT, sessions),

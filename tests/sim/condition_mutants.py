@@ -28,8 +28,8 @@ def result_settled_early(replace):
 def condition_changes_instance(replace):
     original = RunningConditions._connect
 
-    def connect(self, definition, instance):
-        original(self, definition, new_instance(definition.generation, self._clock.time_us))
+    def connect(self, definition, client_id, instance, **options):
+        original(self, definition, client_id, new_instance(definition.generation, self._clock.time_us), **options)
 
     replace(RunningConditions, "_connect", connect)
 

@@ -71,7 +71,7 @@ def seen(sizes: Mapping[str, int] | None = None, *, busy: Mapping[str, Any] | No
         "subscriptions": parts.pop("held", {}),
         "connections": parts.pop("connected", {}),
         "rss_bytes": parts.pop("resident", {}),
-        "divisible_per_s": parts.pop("divisible", {}),
+        "divided_per_s": parts.pop("divided", {}),
     }
 
     def of(values: Mapping[str, Any], layer: str, slot: int) -> Any:

@@ -56,12 +56,18 @@ from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
 from cluster.wire.mqtt_state import MqttState
+from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Ranges
 
 AHEAD = 512
 """How many retained publications may be queued ahead of sending, even if the queue is over half full.
 
 This applies only while the client is connected.
+"""
+SPARED = 250_000
+"""How many results a condition may queue, whatever its quota, between its arrival here and its runner's login.
+
+It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
 """
 
 
@@ -517,6 +523,9 @@ class DurableSession(SessionQueue):
         self._settlement.reports_handed = reports_handed
         self.detached_ms = None
         self._delivery_progress.attach(window)
+        for entry in self._queue.entries.values() if self._settlement.spared else ():
+            entry.blocks = True
+        self._settlement.spared = 0
         self.save()
 
     def keep_for(self, expires_s: int) -> None:
@@ -658,6 +667,7 @@ class DurableSession(SessionQueue):
         assert self.arriving is not None, f"{self.client_id} is at home"
         state = decode_state(encoded)
         self.arriving = None
+        self._settlement.spared = SPARED if self.client_id.startswith(PUBLISHER_PREFIX) else 0
         self.instance, self.expires_s = state.instance, state.expires_s
         self._settlement.max_deliver = state.max_deliver
         self.name, self.receives = state.name, state.receives

@@ -37,7 +37,7 @@ class Settlement:
 
     __slots__ = (
         "_changed", "_client_id", "_delivery_progress", "_journal", "_losses", "_queue", "max_deliver",
-        "reports_handed",
+        "reports_handed", "spared",
     )  # fmt: skip
 
     def __init__(
@@ -55,6 +55,8 @@ class Settlement:
         """The number of deliveries after which an unacknowledged notification becomes a dead letter."""
         self.reports_handed = False
         """Whether the connected client reports which notifications it passes to its application."""
+        self.spared = 0
+        """Up to this many notifications are kept even if they exceed the quota."""
         self._queue = queue
         self._delivery_progress = delivery_progress
         self._losses = losses
@@ -162,7 +164,7 @@ class Settlement:
     def trim(self) -> None:
         """Drop the oldest droppable notifications until the session is within its quota."""
         queue = self._queue
-        if not queue.over:
+        if not queue.over or len(queue) <= self.spared:
             return
         if not self._delivery_progress.window:
             while queue.entries and queue.over:

@@ -15,6 +15,7 @@ from collections import deque
 
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.records import Session
+from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
@@ -47,6 +48,7 @@ class ClientDeparture:
         out: Output,
         changes: Changes,
         validity: Validity,
+        divisions: Divisions,
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -54,6 +56,7 @@ class ClientDeparture:
         self._out = out
         self._changes = changes
         self._validity = validity
+        self._divisions = divisions
         self._session_sender: SessionSender | None = None
         self._is_due = False
         self._stays = False
@@ -87,6 +90,7 @@ class ClientDeparture:
         """Start redirecting clients. The address list is rotated for each client to spread the load."""
         self._asked = number
         self._stays = False
+        self._divisions.cancel()
         if self.moving != addresses:
             self.moving = addresses
             # Clients with a durable session are redirected later, by the session sender.
@@ -144,7 +148,12 @@ class ClientDeparture:
         self._is_due = self.moving is not None
 
     def step(self) -> None:
-        """Continue moving this connection point's clients away, if `schedule_check` was called in this round."""
+        """Continue moving this connection point's clients away, if `schedule_check` was called in this round.
+
+        Also continue the divisions of conditions, which wait for the same view changes.
+        """
+        if self._divisions.underway:
+            self._divisions.step()
         if self._is_due:
             self._advance()
 
@@ -160,7 +169,7 @@ class ClientDeparture:
             if not self._validity.leave() or not self.session_sender.forgotten:
                 return  # valid publications are still being handed over, or a disk write is pending
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
-        elif self.session_sender.all_held or any(
+        elif (self.session_sender.all_held and not self._divisions.holds_sessions) or any(
             session.moved and not session.arrived for session in self._table.sessions.values()
         ):
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
@@ -172,6 +181,7 @@ class ClientDeparture:
         """
         self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
         self.session_sender.view_change()
+        self._divisions.view_change()
 
     def void(self) -> None:
         """Handle a cluster view change that a recovery has interrupted.
@@ -180,6 +190,7 @@ class ClientDeparture:
         """
         self._flushed = set()
         self.session_sender.void()
+        self._divisions.cancel()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:
         """Record that an exit point has sent its last notification for a cluster view.
@@ -197,4 +208,7 @@ class ClientDeparture:
             if session is not None:
                 session.arrived = True
                 self._table.touched[number] = session
+        if self.moving is not None and self._divisions.holds_sessions:
+            self.session_sender.void()
         self.session_sender.flushed()
+        self._divisions.flushed()

@@ -53,7 +53,7 @@ from cluster.users.names import owner_of
 from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
-from cluster.wire.results import KEY_PREFIX
+from cluster.wire.results import KEY_PREFIX, publisher_of
 from cluster.wire.retention import marked
 from cluster.wire.split import is_split, publications_of, reading_count
 
@@ -185,7 +185,7 @@ class PublicationIntake:
         # A client never resends more publications than its window holds.
         oldest, settled = credited - self._flow.publish_window, publications.settled
         run = Run(
-            session.client_id,
+            publisher_of(session.client_id),
             session.instance,
             publications.key,
             first,
@@ -318,7 +318,7 @@ class PublicationIntake:
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
         publications.kept_any = True
         not_kept = self._validity.keep(
-            session.client_id,
+            publisher_of(session.client_id),
             session.instance,
             frame.first_sequence,
             now_us,
@@ -439,7 +439,7 @@ class PublicationIntake:
         """Apply an acknowledgement once the client's retained publications up to it are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
         batch = self._validity.settle(
-            session.client_id, session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
+            publisher_of(session.client_id), session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
         )
         own.settled_in = max(own.settled_in, batch)
         self._settled_in = max(self._settled_in, batch)

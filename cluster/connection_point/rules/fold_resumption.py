@@ -15,6 +15,7 @@ import msgspec
 
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.records import Session
+from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, MovedFold
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.rules.session_rules import Sequences
@@ -35,12 +36,14 @@ def moved_folds(session: Session) -> bytes:
 class FoldResumption:
     """Restores the rules of sessions that were started in another process."""
 
-    def __init__(self, table: ClientTable, folds: Folds) -> None:
+    def __init__(self, table: ClientTable, folds: Folds, divisions: Divisions) -> None:
+        self._divisions = divisions
         self._table = table
         self._folds = folds
 
     def restore(self, recovered: Recovered) -> None:
         self._folds.away_since_us = recovered.listening_us
+        cuts = self._divisions.restore(recovered)
         for saved in recovered.sessions:
             session = self._table.sessions[saved.session]
             # Releases without durable rules do not store `receives` and did not update rule state, so it is stale.
@@ -54,6 +57,7 @@ class FoldResumption:
                     self._folds.restart(folded)
                 else:
                     self._folds.schedule(folded)
+        self._divisions.resume(cuts, recovered.listening_us)
 
     def open_held(self, session: Session) -> list[FoldedSubscription[Session]]:
         """Create empty rule state for each subscription of a durable session that is recovered or migrating here."""

@@ -144,6 +144,12 @@ class FoldedSubscription(Generic[SessionT]):
     """The next notice for each reason to skip readings."""
     has_used: bool = False
     """Whether the rule has used any reading in this process."""
+    is_part: bool = False
+    """Whether the rule is a part of a divided condition."""
+    is_dividing: bool = False
+    """Whether some of a condition's keys are on their way to a new part."""
+    seen: set[Key] | None = None
+    """The keys of a condition's readings, while they are counted to decide on a division."""
 
     def status(self) -> FoldStatus:
         initial = self.session.subscriptions.serving.get(self.number)
@@ -177,6 +183,8 @@ class FoldedSubscription(Generic[SessionT]):
         """Log the key under which the rule has processed a reading, or why it skipped the reading, for `explain`."""
         place = self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, outcome
         self.taken.append(place)
+        if self.seen is not None and type(outcome) is bytes:
+            self.seen.add(outcome)
         self.has_used = self.has_used or type(outcome) is not Skip
 
     def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, Skip | str] | None:

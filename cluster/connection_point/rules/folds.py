@@ -25,6 +25,7 @@ import msgspec
 import numpy as np
 
 from cluster.conditions.definition import check_device
+from cluster.conditions.parts import buckets_in
 from cluster.config import Config, FoldingSettings
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
@@ -60,7 +61,7 @@ from cluster.users.names import sharer_of
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 from cluster.wire.frames import Define, Defined, Done, EmitState, Facts, Refused
-from cluster.wire.results import EXPIRED, PUBLISHER_PREFIX
+from cluster.wire.results import EXPIRED, PUBLISHER_PREFIX, publisher_of
 
 NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
@@ -80,7 +81,7 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 def _is_migrating(folded: FoldedSubscription[Session]) -> bool:
     """Return whether a rule's state is on its way to or from another connection point."""
-    return folded.awaits_state or folded.session.is_frozen or folded.session.rules.are_stopped
+    return folded.awaits_state or folded.is_dividing or folded.session.is_frozen or folded.session.rules.are_stopped
 
 
 def _may_emit(folded: FoldedSubscription[Session]) -> bool:
@@ -227,6 +228,8 @@ class Folds:
         replay = session.subscriptions.replays.get(number)
         start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
         fold = None if query is None else Fold(query, start_us, self._limits, for_rows, session.context)
+        if fold is not None and session.is_condition:
+            fold.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
         folded = FoldedSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
         session.folds[number] = folded
@@ -328,6 +331,27 @@ class Folds:
                 folded.recorder.drop_steps()
                 self.store.changed(folded)
 
+    def divide(self, folded: FoldedSubscription[Session], buckets: int, numbers_ahead: int) -> bytes:
+        """Take the keys in these buckets out of a condition, and return their state for a new part.
+
+        The new part's result numbers start `numbers_ahead` above those of this one.
+        """
+        assert folded.fold is not None, "the rule is running"
+        self.store.changed(folded)
+        return folded.fold.divide(buckets, folded.fold.emitted + numbers_ahead)
+
+    def after_outage(
+        self, folded: FoldedSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int
+    ) -> bytes:
+        """Return the result of `divide` as it would be had it stayed in the rule during a restart."""
+        assert folded.fold is not None, "the rule is running"
+        now_us = self._clock.time_us
+        fold = Fold(folded.fold.query, now_us, self._limits)
+        fold.restore(state)
+        fold.pause(begin_us or now_us, now_us, min(now_us - begin_us, self._reconnect_us))
+        fold.emitted = folded.fold.emitted + numbers_ahead  # restoring a backup raises the numbers
+        return fold.encoded()
+
     # Lifetimes and retirement ----------------------------------------------------------------------------------------
 
     def start_lifetime(self, session: Session, number: int, text: str) -> str:
@@ -386,9 +410,15 @@ class Folds:
         The request applies to one condition or to all rules. The reply is sent once the change is on disk.
         """
         client_id = PUBLISHER_PREFIX + request.condition
-        affected = [one for one in self._running() if not request.condition or one.session.client_id == client_id]
-        rules = sum(self._retire(one, request.device) for one in affected if not _is_migrating(one))
-        reply = DeviceRetired(request.number, rules, not any(map(_is_migrating, affected)))
+        affected = [
+            one for one in self._running() if not request.condition or publisher_of(one.session.client_id) == client_id
+        ]
+        had = [one for one in affected if not _is_migrating(one) and self._retire(one, request.device)]
+        divided = [
+            publisher_of(one.session.client_id) for one in had if one.fold is not None and one.fold.buckets is not None
+        ]
+        is_complete = not any(map(_is_migrating, affected))
+        reply = DeviceRetired(request.number, len(had) - len(divided), is_complete, tuple(divided))
         self._journal.then(lambda: self._out.append(Send(COORDINATOR_PEER, reply)))
 
     def _retire(self, folded: FoldedSubscription[Session], device: Device) -> bool:
@@ -565,13 +595,16 @@ class Folds:
         if self.away_since_us:
             self._end_pause()
         self._counters["folded"] += 1
+        if folded.is_part:
+            self._counters["folded_divided"] += 1
         now_us = self._clock.time_us
         if fold.query.at is None:
             now_us += CLOCKS_US
         elif is_retained:
             now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
         try:
-            if (never := self._private.get(folded.session.client_id)) is not None and never.withholds(attributes):
+            never = self._private.get(publisher_of(folded.session.client_id)) if self._private else None
+            if never is not None and never.withholds(attributes):
                 fold.skips.add("private", REASONS["private"])
                 found = []
             else:

@@ -22,7 +22,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Log
 from cluster.messages.relay import SharedRuleSkipped
 from cluster.wire.frames import Skipped
-from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
+from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX, publisher_of
 
 LOOK_MS = 500
 FIRST_INTERVAL_MS, LONGEST_INTERVAL_MS = 60_000, 3_600_000
@@ -89,7 +89,7 @@ class SkipNotices:
                 del self._pending[folded]
 
     def _send(self, session: Session, frame: Skipped) -> None:
-        name = session.client_id.removeprefix(PUBLISHER_PREFIX)
+        name = publisher_of(session.client_id).removeprefix(PUBLISHER_PREFIX)
         if not session.is_condition:
             self._write(session, frame)
         elif not name.startswith(SHARED_PREFIX):

@@ -30,6 +30,7 @@ def new_counters() -> Counters:
             *("refused_publish", "refused_receive", "refused_subscriptions", "refused_valid"),
             *("throttled_publish_us", "throttled_filters_us"),
             *("past_read", "past_fallbacks", "past_gaps"),
+            "folded_divided",
             *("folded", "told", "told_late", "fold_restarts", "rule_skipped", *SKIPPED_FOR.values()),
         ),
         0,

@@ -221,11 +221,18 @@ class Changes:
     def update_groups(self, session: Session) -> None:
         """Update the matchers' shared-subscription groups after a durable session connects or disconnects."""
         subscriptions = session.subscriptions
-        for number, held in subscriptions.held.items() if subscriptions.shared_any else ():
-            if held.member != group_member(session, number):
-                change = self.create(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
-                subscriptions.held[number] = change
-                self.send(session.access_point, [change])
+        for number in subscriptions.held if subscriptions.shared_any else ():
+            self.update_member(session, number)
+
+    def update_member(self, session: Session, number: int) -> int:
+        """Send a subscription's group membership to the matchers if it has changed. Return the change, or 0."""
+        held = session.subscriptions.held[number]
+        if held.member == group_member(session, number):
+            return 0
+        change = self.create(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
+        session.subscriptions.held[number] = change
+        self.send(session.access_point, [change])
+        return change.change
 
     def close_all(self, session: Session) -> None:
         """Queue all subscriptions of an ended session for removal from the matchers."""

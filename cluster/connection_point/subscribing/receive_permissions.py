@@ -21,7 +21,7 @@ from collections import deque
 from cluster.conditions.definition import shared_definition, shared_form, shared_name
 from cluster.config import Config
 from cluster.connection_point.delivery.guard import CLOCKS_US, Guard
-from cluster.connection_point.delivery.shared_groups import follow_role, group_member
+from cluster.connection_point.delivery.shared_groups import follow_role
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folds import Folds
@@ -216,12 +216,8 @@ class ReceivePermissions:
     def _renew_group(self, session: Session, number: int) -> None:
         """Move a shared subscription to the group of its user's current role, if necessary."""
         follow_role(session, number)
-        held = session.subscriptions.held[number]
-        if held.member != group_member(session, number):
-            change = self._changes.create(session.key & SESSION_MASK, None, None, held.subscription, held.normal_form)
-            session.subscriptions.held[number] = change
-            self._changes.send(session.access_point, [change])
-            self._await(session, change.change)
+        if change := self._changes.update_member(session, number):
+            self._await(session, change)
 
     def _renewed_form(self, session: Session, spelling: str, former: bytes) -> bytes:
         """Return a subscription's normal form under the current permission.

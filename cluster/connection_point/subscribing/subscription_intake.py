@@ -11,7 +11,7 @@ from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.delivery.shared_groups import split_policy
+from cluster.connection_point.delivery.shared_groups import check_group, split_policy
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.journal import Journal
@@ -203,6 +203,7 @@ class SubscriptionIntake:
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
         """Validate the queue policy, filter and rule for this session. Raises PolicyError or FilterError."""
         limits = self._receive_permissions.limits
+        check_group(frame.policy)
         queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
         policy = policy_of(queue_policy, limits)
         if not frame.wakes and stored_policy == queue_policy:

@@ -223,7 +223,7 @@ def doors(*shares: float | None, waiting: int = 0) -> Signals:
 )
 def test_connection_points_grow_for_divided_conditions(shares: list[float], readings: int, wanted: int) -> None:
     of = "connection_point"
-    signals = seen({of: len(shares)}, busy={of: shares}, divisible={of: readings})
+    signals = seen({of: len(shares)}, busy={of: shares}, divided={of: readings})
     assert proposal(UTILIZATION, signals, of=of).wanted == pytest.approx(wanted)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.conditions.definition import UNRESTRICTED
+from cluster.conditions.parts import part_of
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
 from cluster.config import Config
@@ -21,7 +22,8 @@ from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.records import Refusal
+from cluster.connection_point.records import Refusal, Session
+from cluster.connection_point.rules.conditions.divisions import Divisions, buckets_of
 from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
@@ -56,7 +58,8 @@ It is effectively unlimited, so that no result of a condition becomes a dead let
 class ConditionEndpoint(ClientEndpoint):
     """Buffers the frames for the internal client that runs a condition, until the current events are handled."""
 
-    def __init__(self, runner: ConditionRunner, out: Output) -> None:
+    def __init__(self, runner: ConditionRunner, client_id: str, out: Output) -> None:
+        self.client_id = client_id
         self.runner = runner
         self._out = out
         self.inbox: list[frames.ServerFrame] = []
@@ -99,7 +102,9 @@ class RunningConditions:
         turns: Turns,
         endings: AlarmEndings,
         may_publish: Callable[[], bool],
+        divisions: Divisions,
     ) -> None:
+        self._divisions = divisions
         self._endings = endings
         self._may_publish = may_publish
         self._clock = clock
@@ -139,7 +144,7 @@ class RunningConditions:
         """Apply the coordinator's list of definitions, or start a condition at its request."""
         if isinstance(message, Definitions):
             self._version = message.version
-            self._definitions = {one.name: one for one in message.definitions}
+            self._definitions = self._divisions.definitions = {one.name: one for one in message.definitions}
             self._public_conditions.clear()
             self._public_conditions |= {
                 one.name: one for one in message.definitions if one.kind != "shared" and one.receives == UNRESTRICTED
@@ -147,10 +152,10 @@ class RunningConditions:
             self._is_unconfirmed = True
             self._look()
             return
-        definition = self._definitions.get(message.name)
-        has_session = self._resident_sessions.find(PUBLISHER_PREFIX + message.name) is not None
-        if definition is not None and not has_session and message.name not in self._connected():
-            self._connect(definition, new_instance(definition.generation, self._clock.time_us))
+        definition, client_id = self._definitions.get(message.name), PUBLISHER_PREFIX + message.name
+        has_session = self._resident_sessions.find(client_id) is not None
+        if definition is not None and not (has_session or definition.parts) and client_id not in self._connected():
+            self._connect(definition, client_id, new_instance(definition.generation, self._clock.time_us))
 
     def tick(self) -> None:
         """Periodically start the conditions stored here that are not running, and resend unconfirmed reports."""
@@ -164,14 +169,14 @@ class RunningConditions:
 
     def gauges(self) -> dict[str, int]:
         """Return how long each condition with waiting results has had none of them acknowledged."""
-        return {
+        return {  # of a condition's parts, the one that has stalled longest comes last
             STALLED_GAUGE + one.runner.definition.name: stalled_ms
-            for one in self._endpoints.values()
+            for one in sorted(self._endpoints.values(), key=lambda one: -one.oldest[1])
             if one.oldest[0] is not None and (stalled_ms := self._looked_ms - one.oldest[1])
         }
 
     def _connected(self) -> set[str]:
-        return {one.runner.definition.name for one in self._endpoints.values() if not one.is_closed}
+        return {one.client_id for one in self._endpoints.values() if not one.is_closed}
 
     def _is_gone(self, name: str, generation: int) -> bool:
         """Return whether this generation of a condition was removed or replaced.
@@ -185,19 +190,29 @@ class RunningConditions:
         """Remove obsolete conditions with their sessions and retained results, and start those not yet running."""
         for number, endpoint in self._endpoints.items():
             definition = endpoint.runner.definition
-            if not endpoint.is_closed and self._is_gone(definition.name, definition.generation):
-                self._connections.remove(self._table.connections[number])
+            if endpoint.is_closed:
+                continue
+            connection = self._table.connections[number]
+            if self._is_gone(definition.name, definition.generation) or self._is_used_up(connection.session):
+                self._connections.remove(connection)
                 endpoint.close()
+            elif connection.session is not None:
+                self._divisions.look_at(connection.session)
+                if endpoint.runner.is_held and not self._must_wait(connection.session):
+                    endpoint.runner.is_held = False
+                    self._turns.submit(connection, endpoint.runner.publish())
         connected = self._connected()
         for client_id in self._resident_sessions.client_ids:
-            name = client_id.removeprefix(PUBLISHER_PREFIX)
-            durable = self._resident_sessions.find(client_id) if name != client_id and name not in connected else None
+            is_idle = client_id.startswith(PUBLISHER_PREFIX) and client_id not in connected
+            durable = self._resident_sessions.find(client_id) if is_idle else None
             if durable is None or durable.frozen_to is not None or not durable.is_known_here:
                 continue
-            if self._is_gone(name, generation_of(durable.instance)):
-                self._durable_sessions.end(self._table.sessions[durable.number])
+            name, session = part_of(client_id)[0], self._table.sessions[durable.number]
+            if self._is_gone(name, generation_of(durable.instance)) or self._is_used_up(session):
+                self._durable_sessions.end(session)
             elif generation_of(durable.instance) <= self._version:
-                self._connect(self._definitions[name], durable.instance)
+                self._connect(self._definitions[name], client_id, durable.instance, is_held=self._must_wait(session))
+        self._divisions.advance()
         self._has_unended = False
         for origin in self._validity.store.origins(PUBLISHER_PREFIX):
             name = origin[0].removeprefix(PUBLISHER_PREFIX)
@@ -206,6 +221,15 @@ class RunningConditions:
                 self._has_unended |= not self._endings.end(origin, note, may_publish=self._may_publish())
         self._confirm()
 
+    def _is_used_up(self, session: Session | None) -> bool:
+        """Return whether a part has given away all its keys, and has published all its results."""
+        return session is not None and not buckets_of(session) and self._divisions.listed(session) is None
+
+    def _must_wait(self, session: Session) -> bool:
+        """Return whether a new part's results could still overtake those of the part that had its keys before."""
+        part = self._divisions.listed(session)
+        return part is None or part.giver is not None
+
     def _confirm(self) -> None:
         """Report the definitions as in force once the obsolete alarms have ended, which lets their successors start."""
         if self._is_unconfirmed and not (self._has_unended or self._endings.is_busy):
@@ -213,7 +237,7 @@ class RunningConditions:
             in_force = Send(COORDINATOR_PEER, DefinitionsInForce(self._version))
             self._journal.then(lambda: self._out.append(in_force))
 
-    def _connect(self, definition: Definition, instance: int) -> None:
+    def _connect(self, definition: Definition, client_id: str, instance: int, *, is_held: bool = False) -> None:
         if not self._login.takes_durable:
             return
         try:
@@ -221,14 +245,15 @@ class RunningConditions:
         except FilterError as error:
             self._report(ConditionReport(definition.name, definition.generation, "failed", error.reason))
             return
+        runner.is_held = is_held
         self._next_connection -= 1
-        endpoint = self._endpoints[self._next_connection] = ConditionEndpoint(runner, self._out)
+        endpoint = self._endpoints[self._next_connection] = ConditionEndpoint(runner, client_id, self._out)
         # The connection is unrestricted, because the definer's permission is part of the condition's filter.
         connection = self._connections.new(self._next_connection, endpoint)
         self._connections.add(connection)
         hello = frames.Hello(
             frames.VERSION,
-            PUBLISHER_PREFIX + definition.name,
+            client_id,
             instance,
             min(RECEIVE_WINDOW, self._config.flow.publish_window),
             durable=True,

@@ -1,0 +1,401 @@
+"""Gives some keys of a condition's part (`conditions/parts.py`), with their state, to a new part at another connection
+point.
+
+To its receiver, the new part is a migrating durable session (`migration/session_receiver.py`). The giver goes through
+these stages:
+
+    bringing   The receiver subscribes for the keys, and buffers their readings. The giver still processes them.
+    held       The receiver has confirmed. The coordinator is asked for a view change, which serves as a barrier.
+    flushing   That view change has begun.
+    flushed    It has ended, so the receiver has every reading that is not here yet.
+    cut        One disk write removes the keys from the rule, narrows the giver's buckets, and stores the keys' state
+               with the publishers' watermarks. The receiver skips the buffered readings up to those watermarks.
+    handing    That is on disk, and is offered to the receiver until it is taken.
+    taken      The coordinator is asked to list the new part. The giver deletes its copy once the part is listed.
+
+Before the cut, a recovery or a departure cancels the division, and the coordinator proposes it again. A new attempt
+starts with an empty buffer, because the old one may lack readings that will be retransmitted. After the cut, the
+division completes despite any crash.
+
+The hard case is the order of one key's results, which now have two publishers. The new part queues its results, and
+publishes none until the coordinator has recorded that the giver's results up to the cut are acknowledged. That may
+take long, so it is reported by whichever connection point has the giver by then.
+
+Neither session migrates between the cut and the listing. Otherwise a giver that restarts could not tell a part that
+has moved on from one that never arrived, and would create it twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.conditions.parts import (
+    NUMBERS_APART,
+    buckets_in,
+    first_buckets,
+    part_id,
+    part_of,
+    part_policy,
+    why_undivided,
+)
+from cluster.conditions.runner import generation_of, part_instance
+from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.durable import RESERVED
+from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.journal import Recovered, SaveFold
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.folded_subscription import FoldedSubscription, FoldStatus, MovedFold
+from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.folding.keys import ALL_BUCKETS
+from cluster.messages import (
+    COORDINATOR_PEER,
+    AboutHandover,
+    Again,
+    BringSession,
+    ConditionReport,
+    Definition,
+    HandSession,
+    KeepSession,
+    Send,
+)
+from cluster.messages.conditions import DividePart, Part, PartReport
+from cluster.past import split_past
+from cluster.wire.sequences import Watermarks
+
+RECORD_KEY: Final = b"g"
+"""The key of the giver's rule record that holds a `Cut`."""
+KEYS_AT_ONCE = 50_000
+"""About how many keys one division moves, unless a single bucket has more. It bounds the pause at both ends."""
+FIRST_POSITION: Final = 2
+"""Where a new part's queue starts. The runner takes a `restarted` result at position 1 for an intended one."""
+
+_encode = msgspec.msgpack.encode
+
+
+class Cut(msgspec.Struct, array_like=True):
+    """What a giver stores until the new part is listed."""
+
+    part: Part
+    receiver: int
+    handover: int
+    session: bytes = b""
+    """The new session's `SavedState`."""
+    marks: list[tuple[str, int, int]] = []
+    fold: bytes = b""
+
+
+@dataclass(slots=True)
+class _Division:
+    folded: FoldedSubscription[Session]
+    cut: Cut
+    stage: Literal["bringing", "held", "flushing", "flushed", "cut", "handing", "taken"] = "bringing"
+    offer: Literal["due", "sent", "accepted"] = "due"
+    """The state of the latest BringSession."""
+    away_since_us: int | None = None
+    """When this connection point went down, if it was restarted after the cut."""
+
+    @property
+    def is_cut(self) -> bool:
+        return self.stage in ("cut", "handing", "taken")
+
+    @property
+    def client_id(self) -> str:
+        return part_id(part_of(self.folded.session.client_id)[0], self.cut.part.number)
+
+
+def buckets_of(session: Session) -> int:
+    """Return the buckets whose keys a condition's session processes."""
+    found = next((buckets_in(held.policy) for held in session.subscription_texts.values()), None)
+    return ALL_BUCKETS if found is None else found
+
+
+class Divisions:
+    """Divides the conditions of one connection point, and reports on their parts to the coordinator.
+
+    Args:
+        threshold: The number of keys from which a condition is divided; None for never.
+    """
+
+    def __init__(
+        self,
+        threshold: int | None,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        channel: PeerChannel,
+        watermarks: Watermarks,
+        resident_sessions: ResidentSessions,
+        changes: Changes,
+        folds: Folds,
+    ) -> None:
+        self._threshold = threshold
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._channel = channel
+        self._watermarks = watermarks
+        self._resident_sessions = resident_sessions
+        self._journal = resident_sessions.journal
+        self._changes = changes
+        self._folds = folds
+        self.definitions: Mapping[str, Definition] = {}
+        self.underway: dict[str, _Division] = {}
+        """The divisions, by the client id of their giver."""
+        channel.on_restart.append(self._offer_again)
+
+    def restore(self, recovered: Recovered) -> list[tuple[int, int, Cut]]:
+        """Remove the cuts from the rules' stored records, and return them for `resume`."""
+        found = []
+        for saved in recovered.sessions:
+            for number, records in saved.folds.items():
+                for place in [place for place, record in enumerate(records) if record[0] == RECORD_KEY]:
+                    found.append((saved.session, number, msgspec.msgpack.decode(records.pop(place)[2], type=Cut)))
+        return found
+
+    def resume(self, cuts: list[tuple[int, int, Cut]], away_since_us: int) -> None:
+        """Continue the divisions that were cut before a restart. The rules must have been restored."""
+        for session, number, cut in cuts:
+            folded = self._table.sessions[session].folds[number]
+            folded.is_dividing = True
+            self.underway[folded.session.client_id] = _Division(folded, cut, "handing", away_since_us=away_since_us)
+
+    # The list of parts ------------------------------------------------------------------------------------------------
+
+    def _definition(self, session: Session) -> Definition | None:
+        """Return the definition that a condition's session runs, or None if it is obsolete or not known yet."""
+        found = self.definitions.get(part_of(session.client_id)[0])
+        return found if found is not None and found.generation == generation_of(session.as_durable.instance) else None
+
+    def listed(self, session: Session) -> Part | None:
+        """Return the coordinator's entry for a condition's session. A part that is new or used up has none."""
+        definition, number = self._definition(session), part_of(session.client_id)[1]
+        parts = () if definition is None else definition.parts or (Part(0, ALL_BUCKETS),)
+        return next((one for one in parts if one.number == number), None)
+
+    @property
+    def holds_sessions(self) -> bool:
+        """Whether a session is between a cut and its listing, so that no session may migrate."""
+        sessions = (self._table.sessions[one.number] for one in self._resident_sessions)
+        return bool(self.underway) or any(one.is_condition and self.listed(one) is None for one in sessions)
+
+    def look_at(self, session: Session) -> None:
+        """Report what the coordinator must know about a running condition's session. Called periodically."""
+        definition, view = self._definition(session), self._membership.view
+        if definition is None or view is None:
+            return
+        if not definition.parts and len(view.connection_points) == 1:
+            for folded in session.folds.values():
+                folded.seen = None
+            return
+        number = part_of(session.client_id)[1]
+        for part in definition.parts:
+            if part.giver == number and session.as_durable.upto >= part.position:
+                self._report(definition, "published", part)
+        for folded in session.folds.values():
+            folded.is_part = bool(definition.parts)
+            if definition.parts or self._threshold is None or why_undivided(definition) or folded.fold is None:
+                folded.seen = None
+                continue
+            # An alarm has no state for a quiet key, so the keys of the readings are counted too.
+            seen = folded.seen = folded.seen or set()
+            if max(len(seen), len(folded.fold.rows), len(folded.fold.clocks)) >= self._threshold:
+                self._report(definition, "large", Part(0, ALL_BUCKETS))
+
+    def _report(
+        self, definition: Definition, event: Literal["large", "held", "given", "published"], part: Part
+    ) -> None:
+        self._out.append(Send(COORDINATOR_PEER, PartReport(definition.name, definition.generation, event, part)))
+
+    # Before the cut ---------------------------------------------------------------------------------------------------
+
+    def begin(self, proposal: DividePart) -> None:
+        """Start the division that the coordinator proposes, unless it is outdated or the giver is busy."""
+        client_id = part_id(proposal.name, proposal.giver)
+        durable = self._resident_sessions.find(client_id)
+        if durable is None or client_id in self.underway or self._membership.recovering:
+            return
+        session = self._table.sessions[durable.number]
+        own, folded = buckets_of(session), next(iter(session.folds.values()), None)
+        if generation_of(durable.instance) != proposal.generation or proposal.buckets & ~own:
+            return
+        if folded is None or folded.fold is None or _is_replaying(folded, or_behind=False):
+            return
+        count = max(1, own.bit_count() * KEYS_AT_ONCE // max(1, len(folded.fold.rows), len(folded.fold.clocks)))
+        part = Part(proposal.number, first_buckets(proposal.buckets, min(count, own.bit_count())), proposal.giver)
+        division = self.underway[client_id] = _Division(folded, Cut(part, proposal.slot, self._changes.number()))
+        self._advance(division)
+
+    def cancel(self) -> None:
+        """Cancel the divisions that are not cut yet."""
+        for division in [one for one in self.underway.values() if not one.is_cut]:
+            self._drop(division)
+
+    def _drop(self, division: _Division) -> None:
+        del self.underway[division.folded.session.client_id]
+        self._channel.send(division.cut.receiver, KeepSession(division.cut.handover, division.client_id))
+
+    def view_change(self) -> None:
+        """Handle the start of a view change."""
+        self._move_on("held", "flushing")
+
+    def flushed(self) -> None:
+        """Handle the end of a view change."""
+        self._move_on("flushing", "flushed")
+
+    def _move_on(self, stage: str, following: Literal["flushing", "flushed"]) -> None:
+        for division in self.underway.values():
+            if division.stage == stage:
+                division.stage = following
+
+    # The cut ----------------------------------------------------------------------------------------------------------
+
+    def step(self) -> None:
+        """Cut at most one division in a round."""
+        for division in self.underway.values():
+            folded = division.folded
+            if division.stage == "flushed" and folded.fold is not None and not _is_replaying(folded, or_behind=True):
+                self._cut(division)
+                self._out.append(Again())
+                return
+
+    def _cut(self, division: _Division) -> None:
+        folded, part = division.folded, division.cut.part
+        session, durable, number = folded.session, folded.session.as_durable, folded.number
+        marks = (self._watermarks if durable.marks is None else durable.marks).copy()
+        for replay in session.subscriptions.replays.values():
+            for origin, upto in replay.marks.items():
+                marks.raise_to(origin, upto)
+        state = SavedState(
+            division.client_id,
+            part_instance(durable.instance, part.number - (part.giver or 0)),
+            durable.expires_s,
+            max_deliver=0,  # the runner sets it
+            next_position=FIRST_POSITION,
+            upto=FIRST_POSITION - 1,
+            settled=[],
+            window=0,
+            untold={},
+            name=durable.name,
+            receives=durable.receives,
+        )
+        division.stage, folded.is_dividing = "cut", True
+        division.cut = replace(
+            division.cut,
+            part=replace(part, position=durable.after() - RESERVED - 1),
+            session=_encode(state),
+            marks=[(*origin, upto) for origin, upto in marks.items() if upto],
+            fold=self._folds.divide(folded, part.buckets, _numbers_ahead(part)),
+        )
+        policy = part_policy(buckets_of(session) & ~part.buckets)
+        durable.save_subscription(number, durable.subscriptions[number]._replace(policy=policy))
+        self._changes.update_member(session, number)
+        self._save(division)
+        self._journal.then(partial(self._is_stored, division))
+
+    def _save(self, division: _Division) -> None:
+        folded, record = division.folded, (RECORD_KEY, 0, _encode(division.cut))
+        self._journal.write(SaveFold(folded.session.as_durable.number, folded.number, [], [record]))
+
+    def _is_stored(self, division: _Division) -> None:
+        division.stage = "handing"
+        if division.offer == "accepted" and self.underway.get(division.folded.session.client_id) is division:
+            self._hand(division)
+
+    # The receiver and the coordinator ---------------------------------------------------------------------------------
+
+    def _bring(self, division: _Division) -> None:
+        cut, number = division.cut, division.folded.number
+        held = division.folded.session.as_durable.subscriptions[number]
+        # The state already includes the past that the condition began with.
+        subscription = number, split_past(held.filter)[0].rstrip(), part_policy(cut.part.buckets), held.normal_form
+        division.offer = "sent"
+        message = BringSession(
+            cut.handover, division.client_id, division.is_cut, FIRST_POSITION + RESERVED, [subscription]
+        )
+        self._channel.send(cut.receiver, message)
+
+    def _hand(self, division: _Division) -> None:
+        cut, folded = division.cut, division.folded
+        if division.away_since_us is not None and folded.fold is not None:
+            cut.fold = self._folds.after_outage(folded, cut.fold, division.away_since_us, _numbers_ahead(cut.part))
+            division.away_since_us = None
+            self._save(division)
+        folds = _encode({folded.number: MovedFold(FoldStatus(), cut.fold, [])})
+        message = HandSession(cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, folds)
+        self._channel.send(cut.receiver, message)
+
+    def _offer_again(self, slot: int) -> None:
+        for division in self.underway.values():
+            if division.cut.receiver == slot:
+                division.offer = "due"
+
+    def received(self, answer: AboutHandover) -> bool:
+        """Handle a receiver's reply, and return whether it belongs to a division."""
+        wanted = answer.handover, answer.client_id
+        division = next((one for one in self.underway.values() if (one.cut.handover, one.client_id) == wanted), None)
+        if division is None:
+            return False
+        if answer.word == "held" and division.offer == "sent":
+            division.offer = "accepted"
+            if division.stage == "handing":
+                self._hand(division)
+            elif division.stage == "bringing":
+                division.stage = "held"
+                self._advance(division)
+        elif answer.word == "taken":
+            division.stage = "taken"
+            self._advance(division)
+        elif answer.word == "refused" and not division.is_cut:
+            self._drop(division)
+        elif answer.word in ("busy", "unknown"):
+            division.offer = "due"
+        return True
+
+    def advance(self) -> None:
+        """Repeat unanswered requests, and finish divisions. Called periodically, and with each list of definitions."""
+        for division in list(self.underway.values()):
+            self._advance(division)
+
+    def _advance(self, division: _Division) -> None:
+        folded, cut, view = division.folded, division.cut, self._membership.view
+        if folded.fold is None:  # the condition was removed, or has lost its state
+            self._drop(division)
+        elif (definition := self._definition(folded.session)) is None:
+            pass
+        elif division.is_cut and any(one.number == cut.part.number for one in definition.parts):
+            del self.underway[folded.session.client_id]
+            folded.is_dividing = False
+            self._journal.write(SaveFold(folded.session.as_durable.number, folded.number, [RECORD_KEY], []))
+        elif view is None or self._membership.recovering:
+            pass
+        elif cut.receiver not in view.connection_points and not division.is_cut:
+            self._drop(division)
+        elif cut.receiver not in view.connection_points:
+            self._out.append(Send(COORDINATOR_PEER, ConditionReport(definition.name, definition.generation, "lost")))
+        elif division.stage == "taken":
+            self._report(definition, "given", cut.part)
+        elif division.offer == "due" and division.stage != "cut":
+            self._bring(division)
+        elif division.stage in ("held", "flushing"):  # a view change can be aborted
+            self._report(definition, "held", cut.part)
+
+
+def _numbers_ahead(part: Part) -> int:
+    return (part.number - (part.giver or 0)) * NUMBERS_APART
+
+
+def _is_replaying(folded: FoldedSubscription[Session], *, or_behind: bool) -> bool:
+    """Return whether a rule with `since` or `warm` reads stored publications, or has live ones left to process."""
+    replay = folded.session.subscriptions.replays.get(folded.number)
+    return replay is not None and (replay.is_behind if or_behind else not replay.is_live)

@@ -1,0 +1,95 @@
+"""Spreads the keys of divided conditions evenly over the connection points.
+
+The coordinator only proposes a division, and repeats the proposal until the condition's list of parts has changed. The
+connection point that gives keys away decides, and reports what it has done (`rules/conditions/divisions.py`). So a
+proposal needs no persistence, except that its part number must never be used again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from cluster.conditions.parts import first_buckets, part_id
+from cluster.coordinator.shared import SharedState
+from cluster.folding.keys import ALL_BUCKETS, BUCKETS
+from cluster.messages import CONNECTION_POINT, Definition, Peer, Send
+from cluster.messages.conditions import DividePart, Part, PartReport
+
+PROPOSE_AGAIN_MS = 250
+AT_ONCE = 8
+"""Maximum number of conditions that are divided at the same time."""
+
+
+def next_division(parts: Sequence[Part], homes: Mapping[int, int], slots: Sequence[int]) -> tuple[int, int, int] | None:
+    """Return (part, buckets to give away, receiving slot), or None if the slots have about equally many buckets.
+
+    `homes` has the slot of each part, by number.
+    """
+    held = {slot: sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in slots}
+    giver, taker = max(held, key=held.__getitem__), min(held, key=held.__getitem__)
+    if held[giver] - held[taker] <= 1:
+        return None
+    share = BUCKETS // len(slots)
+    count = max(1, min(held[giver] - share, share - held[taker]))
+    own = sorted((one for one in parts if homes[one.number] == giver), key=lambda one: one.buckets.bit_count())
+    # Parts are never merged, so prefer one that can move as a whole.
+    part = next((one for one in reversed(own) if one.buckets.bit_count() <= count), own[0])
+    return part.number, first_buckets(part.buckets, count), taker
+
+
+def parts_after(parts: tuple[Part, ...], report: PartReport) -> tuple[Part, ...]:
+    """Return a condition's parts after a report. A repeated report changes nothing."""
+    part = report.part
+    if report.event == "large":
+        return parts or (Part(0, ALL_BUCKETS),)
+    if report.event == "given" and any(one.number == part.giver and one.buckets & part.buckets for one in parts):
+        return (*(replace(one, buckets=one.buckets & ~part.buckets) for one in parts), part)
+    if report.event == "published":
+        parts = tuple(Part(one.number, one.buckets) if one.number == part.number else one for one in parts)
+        return tuple(one for one in parts if one.buckets or any(other.giver == one.number for other in parts))
+    return parts
+
+
+class DivisionPlanner:
+    """Proposes the next division of each unevenly spread condition.
+
+    Args:
+        new_number: Returns a part number that has never been used, and persists that.
+    """
+
+    def __init__(self, shared: SharedState, new_number: Callable[[], int]) -> None:
+        self._shared = shared
+        self._new_number = new_number
+        self._proposed: dict[int, DividePart] = {}
+        """The current proposals, by `Definition.generation`."""
+        self._due_ms = 0
+
+    def propose(self) -> None:
+        """Send the proposals that are due. The cluster must be idle, and know where all sessions are."""
+        shared = self._shared
+        if shared.now_ms < self._due_ms:
+            return
+        self._due_ms = shared.now_ms + PROPOSE_AGAIN_MS
+        former, self._proposed = self._proposed, {}
+        for one in shared.stored.conditions.values():
+            homes = self._homes(one) if len(self._proposed) < AT_ONCE else None
+            found = homes and next_division(one.parts, homes, shared.in_force.connection_points)
+            if not homes or not found:
+                continue
+            known = former.get(one.generation)
+            if known is None or (known.giver, known.buckets, known.slot) != found:
+                known = DividePart(one.name, one.generation, self._new_number(), *found)
+            self._proposed[one.generation] = known
+            shared.out.append(Send(Peer(CONNECTION_POINT, homes[known.giver]), known))
+
+    def _homes(self, definition: Definition) -> dict[int, int] | None:
+        """Return the slot of each part, or None while a part is new or migrating."""
+        homes = {}
+        for part in definition.parts:
+            slots = self._shared.sessions.kept_at(part_id(definition.name, part.number))
+            if len(slots) != 1 or part.giver is not None:
+                return None
+            homes[part.number] = slots[0]
+        return homes

@@ -1,0 +1,270 @@
+"""Conditions that are divided by key. `tests/sim/divided/` compares them with undivided ones under faults."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+
+import msgspec
+import pytest
+
+from actors.commands.condition import _runs_on
+from cluster.config import Config, Durable, FoldingSettings, Layers
+from cluster.connection_point.rules.conditions import running
+from cluster.connection_point.rules.conditions.divisions import Divisions
+from cluster.coordinator import divisions
+from cluster.coordinator.divisions import next_division, parts_after
+from cluster.folding.fold import Fold
+from cluster.folding.keys import ALL_BUCKETS, BUCKETS, bucket_bit, key_of_values
+from cluster.folding.query_parser import parse_query
+from cluster.messages import CONNECTION_POINT, Definition, Peer
+from cluster.messages.conditions import Part, PartReport
+from cluster.testing import LocalCluster, local_cluster
+from tests.unit.conditions.helpers import COUNT, HIGH, gauge, rest, take, valid
+from tests.unit.conversation import conversation
+from tests.unit.folding.replay import SECOND, arrival_of
+
+STATIONS = range(40)
+
+
+@pytest.fixture(autouse=True)
+def _quickly(monkeypatch):
+    monkeypatch.setattr(local_cluster, "TICK_S", 0.005)
+    monkeypatch.setattr(running, "LOOK_MS", 5)
+    monkeypatch.setattr(divisions, "PROPOSE_AGAIN_MS", 5)
+
+
+def cluster_of(size, **folding):
+    folding = FoldingSettings(**{"divide_keys": 10, **folding})
+    return LocalCluster(config=Config(layers=Layers(connection_points=size), folding=folding))
+
+
+async def divided(cluster, client, name, cores):
+    """Wait until a condition is spread evenly. The readings raise no alarm, but show that there are many keys."""
+    async with asyncio.timeout(60):
+        while True:
+            (found,) = [one for one in await cluster.admin.conditions() if one["name"] == name]
+            parts = cluster._assembly.coordinator._shared.stored.conditions[name].parts
+            is_even = [one["share"] for one in found["spread"]] == [1 / cores] * cores
+            if is_even and all(one.giver is None for one in parts):
+                return found
+            await client.publish_many({"station": -1 - one, "x": 0} for one in STATIONS)
+            await asyncio.sleep(0.01)
+
+
+@conversation
+async def test_alarms_go_on_when_the_layer_grows_and_shrinks():
+    async with cluster_of(1) as cluster, cluster.connect() as client:
+        await client.define("high", HIGH)
+        alarms = await client.subscribe("condition == 'high'")
+        await client.publish_many({"station": one, "x": 9} for one in STATIONS)
+        entered = await take(alarms, len(STATIONS))
+        assert [one.number for one in entered] == [1 + one for one in STATIONS]
+        assert _runs_on((await cluster.admin.conditions())[0]) == "1 core (the cluster has one connection point)"
+
+        await cluster.admin.scale(connection_points=3)
+        assert _runs_on(await divided(cluster, client, "high", 3)) == "3 cores"
+        before = gauge(cluster, "folded"), gauge(cluster, "folded_divided")
+        await client.publish_many({"station": one, "x": x} for x in (9, 0) for one in STATIONS)
+        left = await take(alarms, len(STATIONS))
+        assert sorted((one.per, one.what, one.publisher) for one in left) == [
+            (one, "left", "condition/high") for one in STATIONS
+        ]
+        assert len({one.number for one in (*entered, *left)}) == 2 * len(STATIONS)
+        assert len({one.instance for one in left}) == 3
+        taken = gauge(cluster, "folded") - before[0], gauge(cluster, "folded_divided") - before[1]
+        assert taken == (2 * len(STATIONS),) * 2, "each reading goes to one part"
+        assert sorted((one.per, one.what) for one in await valid(client, "high")) == [(one, "left") for one in STATIONS]
+
+        await client.publish_many({"station": one, "x": 9} for one in STATIONS)
+        await take(alarms, len(STATIONS))
+        await cluster.admin.scale(connection_points=2)
+        await divided(cluster, client, "high", 2)
+        await client.publish_many({"station": one, "x": 9} for one in STATIONS)
+        assert await rest(alarms) == []
+
+        await client.undefine("high")
+        assert sorted((one.per, one.what) for one in await take(alarms, len(STATIONS))) == [
+            (one, "left") for one in STATIONS
+        ]
+        assert (gauge(cluster, "durable_sessions"), gauge(cluster, "fold_rows")) == (0, 0)
+        assert await valid(client, "high") == []
+
+
+@conversation
+async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(monkeypatch):
+    """They cause more results than the quota of a session allows."""
+    hand, waiting = Divisions._hand, []
+    monkeypatch.setattr(Divisions, "_hand", lambda *arguments: waiting.append(arguments))
+    folding = FoldingSettings(divide_keys=10)
+    config = Config(layers=Layers(connection_points=2), folding=folding, durable=Durable(queue_messages=30))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as client:
+        await client.define("count", COUNT)
+        counts = await client.subscribe("condition == 'count'")
+        await client.publish_many({"station": one, "x": 1} for one in STATIONS)
+        while not waiting:
+            await asyncio.sleep(0.005)
+        await client.publish_many({"station": one, "x": 1} for _ in range(4) for one in STATIONS)
+        retiring = asyncio.create_task(client.retire(station=1))
+        await asyncio.sleep(0.02)
+        assert not retiring.done(), "the key may be among those on their way"
+        hand(*waiting[0])
+        found = await take(counts, 5 * len(STATIONS) + 1)
+        assert await retiring == 1
+        for station in STATIONS:
+            own = [one.attributes.get("n") for one in found if one.per == station]
+            assert own == [1, 2, 3, 4, 5] + [None] * (station == 1)
+
+
+@conversation
+async def test_a_new_part_waits_for_the_earlier_results_of_its_keys(monkeypatch):
+    async with cluster_of(1) as cluster, cluster.connect() as client:
+        await client.define("count", COUNT)
+        counts = await client.subscribe("condition == 'count'")
+        (endpoint,) = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine._conditions._endpoints.values()
+        monkeypatch.setattr(endpoint.runner, "_has_credit", lambda _: False)
+        await client.publish_many({"station": one, "x": 1} for one in STATIONS)
+        await cluster.admin.scale(connection_points=2)
+        while len((await cluster.admin.conditions())[0]["spread"]) < 2:
+            await asyncio.sleep(0.005)
+        await client.publish_many({"station": one, "x": 1} for one in STATIONS)
+        await asyncio.sleep(0.05)
+        assert await rest(counts) == []
+        monkeypatch.setattr(endpoint.runner, "_has_credit", lambda _: True)
+        await client.publish_many({"station": one, "x": 1} for one in STATIONS)
+        found = await take(counts, 3 * len(STATIONS))
+        assert all([one.attributes["n"] for one in found if one.per == station] == [1, 2, 3] for station in STATIONS)
+
+
+@conversation
+async def test_retiring_and_replacing_reach_all_parts():
+    async with cluster_of(2) as cluster, cluster.connect() as client:
+        await client.define("high", "x is number then when x > 5 per station, city")
+        await client.publish_many({"city": one % 2, "station": one, "x": 9} for one in STATIONS)
+        await divided(cluster, client, "high", 2)
+        results = await client.subscribe("condition == 'high'")
+        assert await client.retire(city=0, condition="high") == 1
+        assert sorted(one.per for one in await take(results, 20)) == [(one, 0) for one in STATIONS[::2]]
+
+        await client.define("high", HIGH, replace=True)
+        assert [one.what for one in await take(results, 21)] == ["left"] * 20 + ["restarted"]
+        assert gauge(cluster, "durable_sessions") == 1
+
+
+@conversation
+async def test_a_new_part_keeps_the_permission_of_the_definer():
+    users = {
+        "roles": {"own": {"receive": "station < 20", "define": "own"}, "all": {"receive": "all", "publish": "all"}},
+        "users": {"ana": {"role": "own"}, "city": {"role": "all"}},
+    }
+    config = Config(layers=Layers(connection_points=2), folding=FoldingSettings(divide_keys=10))
+    async with (
+        LocalCluster(config=config, users=users) as cluster,
+        cluster.connect("ana/1", user="ana") as ana,
+        cluster.connect("city/1", user="city") as city,
+    ):
+        await ana.define("ana/high", HIGH)
+        await divided(cluster, city, "ana/high", 2)
+        alarms = await city.subscribe("exists condition")
+        await city.publish_many({"station": one, "x": 9} for one in STATIONS)
+        assert sorted(one.per for one in await take(alarms, 20)) == list(range(20))
+
+        users["roles"]["own"]["receive"] = "station < 15"
+        await cluster.change_users(users)
+        assert [one.what for one in await take(alarms, 21)] == ["left"] * 20 + ["restarted"]
+
+
+@conversation
+async def test_the_list_says_why_a_condition_runs_on_one_core():
+    async with cluster_of(2) as cluster, cluster.connect() as client:
+        await client.define("best", "x is number then top 3 by x desc within 1h")
+        await client.define("brief", f"{HIGH} lifetime 1h")
+        await client.define("few", "x is number then when x > 5 per x")
+        await client.define("high", HIGH)
+        await client.subscribe(f"{HIGH} shared")
+        await divided(cluster, client, "high", 2)
+        assert list(map(_runs_on, await cluster.admin.conditions())) == [
+            "1 core (it needs all keys)",
+            "1 core (it has a lifetime)",
+            "1 core (it has fewer than 10 keys)",
+            "2 cores",
+            "1 core (it is a shared rule)",
+        ]
+
+
+def test_a_definition_of_an_earlier_release_has_no_parts():
+    stored = [
+        "high",
+        "x is number",
+        "when x > 5 per station",
+        [],
+        "defined",
+        "",
+        "",
+        "all",
+        1,
+        False,
+        "running",
+        "",
+        "",
+    ]
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=Definition).parts == ()
+
+
+def test_the_buckets_of_stored_keys_never_change():
+    keys = [("Retiro",), (1,), (1.0,), ("acme", 7)]
+    assert [bucket_bit(key_of_values(one)).bit_length() - 1 for one in keys] == [42, 18, 18, 1]
+
+
+def test_proposals_even_out_any_sequence_of_sizes():
+    rng, numbers = random.Random(1), itertools.count(1)
+    parts, homes = (Part(0, ALL_BUCKETS),), {0: 0}
+    for size in [2, 3, 4, 8, 5, 1, 64, *rng.choices(range(1, 10), k=10)]:
+        homes = {number: slot if slot < size else rng.randrange(size) for number, slot in homes.items()}
+        for _ in range(BUCKETS + 1):
+            if (found := next_division(parts, homes, range(size))) is None:
+                break
+            part = Part(next(numbers), found[1], found[0])
+            homes[part.number] = found[2]
+            for event in ("given", "given", "published", "given"):
+                parts = parts_after(parts, PartReport("c", 1, event, part))
+        held = [sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in range(size)]
+        assert max(held) - min(held) <= 1
+        assert (sum(held), sum(one.buckets for one in parts)) == (BUCKETS, ALL_BUCKETS)
+        assert all(one.buckets for one in parts)
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        "when x > 4 lasting 3s silent 9s per k expect (0, 1, 2, 99)",
+        "when mean(x, 5s) > 4 per k ordered",
+        "show sum(x) every 4s per k at time late 3s",
+        "at_most 2 within 5s per k",
+    ],
+)
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_the_parts_of_a_rule_give_the_results_of_the_whole(rule, is_forwarded):
+    def results(cut):
+        rng, start_s, found = random.Random(2), 1_600_000_000, []
+        folds = [Fold(parse_query(rule), start_s * SECOND)]
+        for number in range(60):
+            now_s = start_s + number / 2
+            if number == cut:
+                state, size = folds[0].divide(ALL_BUCKETS // 3, 0), folds[0].size
+                folds.append(Fold(parse_query(rule), 0))
+                folds[1].restore(state)
+                folds[1].buckets = ALL_BUCKETS // 3
+                assert folds[1].size > size / 8
+            reading = {"k": rng.randrange(8), "x": rng.randrange(10), "time": now_s - rng.randrange(3)}
+            reading |= {"edge.time": now_s - 1} if is_forwarded else {}
+            for fold in folds:
+                found += fold.advance(int((now_s - 2) * SECOND))
+                found += fold.take(arrival_of(number, now_s, reading), reading, int(now_s * SECOND))
+        found += [one for fold in folds for one in fold.finish((start_s + 100) * SECOND)]
+        return [
+            (one.key, one.what, one.at_us, one.values, one.arrival) for one in sorted(found, key=lambda one: one.key)
+        ]
+
+    assert results(25) == results(None) != []
