@@ -5,6 +5,8 @@
 A durable client subscribes to rules that use event time. During the replay, matchers scale from 1 to 3 and back, and
 one slice of each layer crashes. All slices share one event loop but use real sockets and files. Spark then computes the
 same results from the matched output. Days are in UTC. The exit status is 1 if anything differs.
+
+With `--divided`, the rules by station are conditions, and the connection points scale instead: from 1 to 3, and to 2.
 """
 
 import argparse
@@ -20,7 +22,7 @@ from pyspark.sql import Window
 from pyspark.sql import functions as F
 
 from cluster import connect
-from cluster.config import ClientPort, Config, OutputSettings
+from cluster.config import ClientPort, Config, FoldingSettings, OutputSettings
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 from cluster.readings import open_readings
 from cluster.readings.limits import Limit, Limits
@@ -33,6 +35,7 @@ from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 DAY_S = 86_400
 LAST = "end of the replay"
 """The station name of two sentinel readings that end the replay. They trigger every rule."""
+DIVIDED = ("daily means", "sliding means", "alarms")
 
 
 class Comparison(NamedTuple):
@@ -65,24 +68,42 @@ def days_of(source):
         yield day * DAY_S, [{**one, "value": one[one["quantity"]]} for one in by_time]
 
 
-async def collect(subscription):
+async def collect(subscription, *, is_divided):
     """Return a rule's results up to the end of the replay, skipping redelivered duplicates."""
-    told = []
+    told, numbers, times = [], {}, {}
     async for one in subscription:
-        if one.redelivered and one.number <= len(told):
+        part = one.instance if is_divided else None  # each part numbers its own results
+        last = numbers.get(part, one.number - 1 if is_divided else 0)
+        if one.redelivered and one.number <= last:
             continue
-        assert one.number == len(told) + 1, f"result {one.number} follows {len(told)}"
+        assert one.number == last + 1, f"result {one.number} follows {last}"
+        assert not is_divided or one.at >= times.get(one.per, 0), f"a result of {one.per} is out of order"
+        numbers[part], times[one.per] = one.number, one.at
         if one.attributes.get("station") == LAST or one.per == (LAST, "no2"):
             break
         told.append(one)
     await subscription.close()
+    assert not is_divided or len(numbers) >= 3, "the condition was not divided"
     return told
 
 
-async def disturb(cluster, step):
-    """Scale to `step` matchers or, if `step` names a layer, crash one of its slices and wait for recovery."""
+async def spread(cluster):
+    """Wait until the conditions run at all connection points, and have published their results."""
+    async with asyncio.timeout(120):
+        while True:
+            parts = [role.machine.parts for peer, role in cluster.roles.items() if peer.layer == CONNECTION_POINT]
+            sessions = [one for own in parts for one in own.table.sessions.values() if one.is_condition]
+            is_done = not any(one.durable.unsettled or one.durable.arriving for one in sessions)
+            shares = [[part["share"] for part in one["spread"]] for one in await cluster.admin.conditions()]
+            if is_done and all(one == [1 / len(parts)] * len(parts) for one in shares):
+                return
+            await asyncio.sleep(0.05)
+
+
+async def disturb(cluster, step, divided):
+    """Scale to `step` slices or, if `step` names a layer, crash one of its slices and wait for recovery."""
     if isinstance(step, int):
-        await cluster.admin.scale(matchers=step)
+        await cluster.admin.scale(**{"connection_points" if divided else "matchers": step})
         return
     peer = min(peer for peer in cluster.roles if peer.layer == step)
     await cluster.die(peer)
@@ -91,33 +112,48 @@ async def disturb(cluster, step):
             await asyncio.sleep(0.01)
 
 
-async def replay(source, days, limit, folder):
+async def replay(source, days, limit, folder, divided=False):
     """Replay the readings. Return each rule's results and the midnights at which the top ten were requested."""
     output = OutputSettings(path=str(folder / "output"))
-    config = Config(data_directory=str(folder), client_port=ClientPort(port=0), timing=PATIENT, output=output)
-    steps = [3, MATCHER, ACCESS_POINT, EXIT_POINT, CONNECTION_POINT, 1]
+    config = Config(
+        data_directory=str(folder),
+        client_port=ClientPort(port=0),
+        timing=PATIENT,
+        output=output,
+        folding=FoldingSettings(divide_keys=1),
+    )
+    steps = [3, MATCHER, ACCESS_POINT, EXIT_POINT, CONNECTION_POINT, 2 if divided else 1]
+    texts, names = rules(limit), DIVIDED if divided else ()
     schedule = {days * place // (len(steps) + 1): step for place, step in enumerate(steps, 1)}
     cluster = Sockets(config, folder)
     await cluster.start()
     url = cluster.doors[0]
     try:
         async with connect(url, client_id="rules", durable=True) as client, connect(url, client_id="city") as city:
-            streams = {name: await client.subscribe(text) for name, text in rules(limit).items()}
-            collecting = {name: asyncio.create_task(collect(stream)) for name, stream in streams.items()}
+            for number, name in enumerate(names):
+                await city.define(f"c{number}", texts[name])
+                texts[name] = f"condition == 'c{number}'"
+            streams = {name: await client.subscribe(text) for name, text in texts.items()}
+            collecting = {
+                name: asyncio.create_task(collect(stream, is_divided=name in names)) for name, stream in streams.items()
+            }
             midnights, keys = [], set()
             for number, (midnight, day) in enumerate(itertools.islice(days_of(source), days)):
                 keys.update((one["station"], one["quantity"]) for one in day)
                 publishing = asyncio.create_task(city.publish_many(day, ack="stored"))
                 if number in schedule:
                     await asyncio.sleep(0.02)  # let part of the day's readings get in flight
-                    await disturb(cluster, schedule[number])
+                    await disturb(cluster, schedule[number], divided)
                 await publishing
+                if schedule.get(number) == 3:
+                    await spread(cluster)
                 if day[-1]["time"] == midnight:
                     await streams["top ten"].current()
                     midnights.append(midnight)
             # Each key has its own clock, so each needs a later reading without a value to close its windows.
             closing = [{"station": station, "quantity": quantity} for station, quantity in sorted(keys)]
             await city.publish_many({**one, "end": True, "time": midnight + 2 * DAY_S} for one in closing)
+            await spread(cluster)  # otherwise the sentinel's results could overtake those of other parts
             last = {"station": LAST, "quantity": "no2", "no2": 2 * limit, "value": 2 * limit}
             await city.publish_many({**last, "time": midnight + later * DAY_S} for later in (3, 6))
             async with asyncio.timeout(120):
@@ -181,9 +217,9 @@ def compared(ours, theirs):
     return Comparison(len(ours), len(theirs), max(len(ours), len(theirs)) - equal)
 
 
-def prove(spark, source, days, limit, folder):
+def prove(spark, source, days, limit, folder, divided=False):
     """Return a Comparison for each rule. `limit` is the hourly NO2 threshold."""
-    told, midnights = asyncio.run(replay(source, days, limit, folder))
+    told, midnights = asyncio.run(replay(source, days, limit, folder, divided))
     theirs = results_of_spark(spark, folder / "output", midnights, limit)
     return {name: compared(ours, theirs[name]) for name, ours in results_of_rules(told).items()}
 
@@ -193,9 +229,11 @@ def main():
     parser.add_argument("folder", help="with the city of Madrid's files of hourly readings")
     parser.add_argument("--days", type=int, default=366)
     parser.add_argument("--limit", type=float, default=200.0, help="of NO2 in an hour")
+    parser.add_argument("--divided", action="store_true", help="run the rules by station as divided conditions")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="kittiwake-rules-") as folder:
-        found = prove(session("rules"), open_readings(options.folder), options.days, options.limit, Path(folder))
+        source = open_readings(options.folder)
+        found = prove(session("rules"), source, options.days, options.limit, Path(folder), options.divided)
     for name, one in found.items():
         print(f"{name:14} rule {one.rule:8,}   Spark {one.spark:8,}   different {one.different:,}")
     return 1 if any(one.different for one in found.values()) else 0

@@ -14,8 +14,9 @@ from tests.unit.readings.test_madrid import REAL
 
 @pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")
 @pytest.mark.slow
-def test_top_ten_means_and_exceedances_equal_sparks(spark, tmp_path):
-    found = prove(spark, open_readings(REAL), days=7, limit=50, folder=tmp_path)
+@pytest.mark.parametrize("divided", [pytest.param(False, id="rules"), pytest.param(True, id="divided conditions")])
+def test_top_ten_means_and_exceedances_equal_sparks(spark, tmp_path, divided):
+    found = prove(spark, open_readings(REAL), days=7, limit=50, folder=tmp_path, divided=divided)
     assert {name: one for name, one in found.items() if one.different or one.rule < 50} == {}
 
 

@@ -1,0 +1,1 @@
+"""Compares divided conditions with undivided ones while the cluster scales and crashes."""
