@@ -80,16 +80,26 @@ async def _coordinate(config: Config, secret: bytes, pipe: Connection) -> None:
             return
         await asyncio.sleep(0.02)
     pipe.send(None)
-    await _next_command(pipe)
+    while True:
+        await _next_command(pipe)
+        pipe.send(machine.status())
 
 
 async def _serve(
-    peer: Peer, incarnation: int, config: Config, secret: bytes, address: tuple[str, int], load: Load, pipe: Connection
+    peer: Peer,
+    incarnation: int,
+    config: Config,
+    secret: bytes,
+    address: tuple[str, int],
+    load: Load | None,
+    pipe: Connection,
 ) -> None:
     _, role, clients = await start_role(peer, incarnation, config, secret, host=HOST, coordinator=address, failed=leave)
     pipe.send(clients)
     while True:
-        fill(role, load.forms, await _next_command(pipe))
+        subscribers = await _next_command(pipe)
+        assert load is not None, "no subscriptions to fill in"
+        fill(role, load.forms, subscribers)
         pipe.send(None)
 
 
@@ -114,41 +124,22 @@ def _connect(address: str) -> socket.socket:
             time.sleep(0.02)
 
 
-class ProcessCluster:
+class Processes:
     """A cluster of child processes, which exit when the cluster is closed or the parent dies."""
 
-    def __init__(self, trial: Trial, load: Load, directory: str) -> None:
-        self._trial = trial
-        self._clients = clients = Clients(load, trial.publishers, trial.subscribers)
+    def __init__(self, config: Config, load: Load | None = None) -> None:
         self._children: list[tuple[BaseProcess, Connection]] = []
-        config, self._partitions, self._copies = configure(trial.size, directory)
         secret = secrets.token_bytes(32)
-        _, coordinator = self._fork(partial(_coordinate, config, secret))
-        address, incarnations = _answer(coordinator)
-        self._pids: dict[Peer, int] = {}
-        pipes: dict[Peer, Connection] = {}
+        _, self._coordinator = self._fork(partial(_coordinate, config, secret))
+        address, incarnations = _answer(self._coordinator)
+        self.pids: dict[Peer, int] = {}
+        self._pipes: dict[Peer, Connection] = {}
         for peer, incarnation in incarnations.items():
-            self._pids[peer], pipes[peer] = self._fork(
+            self.pids[peer], self._pipes[peer] = self._fork(
                 partial(_serve, peer, incarnation, config, secret, address, load)
             )
-        addresses = {peer: _answer(pipe) for peer, pipe in pipes.items()}
-        _answer(coordinator)
-        self._selector = selectors.DefaultSelector()
-        self._sockets: list[socket.socket] = []
-        for client in clients.everyone:
-            connection = _connect(addresses[home_of(client, trial.size)])
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection.sendall(clients.hello(client))
-            self._selector.register(connection, selectors.EVENT_READ, client)
-            self._sockets.append(connection)
-            self._receive_until(partial(clients.sessions.__contains__, client))
-        matchers = [pipe for peer, pipe in pipes.items() if peer.layer == MATCHER]
-        for pipe in matchers:
-            pipe.send(subscriber_keys(clients, trial.size))
-        for pipe in matchers:
-            _answer(pipe)
-        self._turns = deque(random.Random(1).sample(clients.publishers, len(clients.publishers)))
-        self._rate = FIRST_RATE * trial.share
+        self.addresses: dict[Peer, str] = {peer: _answer(pipe) for peer, pipe in self._pipes.items()}
+        _answer(self._coordinator)
 
     def _fork(self, work: Callable[[Connection], Coroutine[Any, Any, None]]) -> tuple[int, Connection]:
         ours, theirs = multiprocessing.Pipe()
@@ -168,18 +159,55 @@ class ProcessCluster:
         assert process.pid is not None, "it has started"
         return process.pid, ours
 
+    def status(self) -> Any:
+        """Return the coordinator's status document."""
+        self._coordinator.send(None)
+        return _answer(self._coordinator)
+
+    def close(self) -> None:
+        """Kill the processes, the coordinator first."""
+        for process, _ in self._children:
+            process.kill()
+            process.join()
+
+
+class ProcessCluster(Processes):
+    """A cluster of child processes with the sweep's subscriptions and clients."""
+
+    def __init__(self, trial: Trial, load: Load, directory: str) -> None:
+        self._trial = trial
+        self._clients = clients = Clients(load, trial.publishers, trial.subscribers)
+        config, self._partitions, self._copies = configure(trial.size, directory)
+        super().__init__(config, load)
+        self._selector = selectors.DefaultSelector()
+        self._sockets: list[socket.socket] = []
+        for client in clients.everyone:
+            connection = _connect(self.addresses[home_of(client, trial.size)])
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection.sendall(clients.hello(client))
+            self._selector.register(connection, selectors.EVENT_READ, client)
+            self._sockets.append(connection)
+            self._receive_until(partial(clients.sessions.__contains__, client))
+        matchers = [pipe for peer, pipe in self._pipes.items() if peer.layer == MATCHER]
+        for pipe in matchers:
+            pipe.send(subscriber_keys(clients, trial.size))
+        for pipe in matchers:
+            _answer(pipe)
+        self._turns = deque(random.Random(1).sample(clients.publishers, len(clients.publishers)))
+        self._rate = FIRST_RATE * trial.share
+
     def round(self) -> Round:
         """Measure the throughput once, and check the deliveries. Raises SweepError."""
         clients, share = self._clients, self._trial.share
         sent, notifications = sum(clients.sent.values()), clients.notifications
         with Throttle(share) as throttle:
-            throttle.limit(self._pids.values())
+            throttle.limit(self.pids.values())
             samples = np.array(self._saturate())
         self._receive_until(lambda: clients.is_settled)
         clients.check()
         # Acknowledgements arrive in bursts, so a linear fit is more stable than the difference of two samples.
         self._rate, *cores = np.polyfit(samples[:, 0], samples[:, 1:], 1)[0].tolist()
-        busiest, total = by_layer({peer: 1e6 * own / self._rate for peer, own in zip(self._pids, cores, strict=True)})
+        busiest, total = by_layer({peer: 1e6 * own / self._rate for peer, own in zip(self.pids, cores, strict=True)})
         each = (clients.notifications - notifications) / (sum(clients.sent.values()) - sent)
         return Round(self._rate / share, busiest, total, each, self._partitions, self._copies)
 
@@ -193,7 +221,7 @@ class ProcessCluster:
             now_s = time.monotonic() - began
             acknowledged = sum(clients.acknowledged.values())
             if now_s >= sample_s:
-                samples.append([now_s, acknowledged - before, *map(processor_s, self._pids.values())])
+                samples.append([now_s, acknowledged - before, *map(processor_s, self.pids.values())])
                 sample_s = now_s + SAMPLE_S
                 if now_s >= seconds and samples[0][1] < samples[-1][1]:
                     return samples
@@ -231,9 +259,3 @@ class ProcessCluster:
             if time.monotonic() > deadline:
                 raise SweepError(f"the clients have waited for {TIMEOUT_S:.0f} s")
             self._receive(1.0)
-
-    def close(self) -> None:
-        """Kill the processes, the coordinator first."""
-        for process, _ in self._children:
-            process.kill()
-            process.join()

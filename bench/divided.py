@@ -1,0 +1,166 @@
+"""Measure the capacity of one condition with many keys, on different numbers of connection points.
+
+    python -m bench.divided --keys 1000000 --sizes 1,4 --share 0.1
+
+Each slice is a process, and each connection point is throttled to `--share` of a core (`bench/throttle.py`). The other
+layers have one unthrottled slice each; their CPU time per reading shows when they would become the limit. Every key
+gets state before the throttled rounds begin. The run fails unless each key's alarms arrive once and in order.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import statistics
+import tempfile
+import time
+from collections import Counter, defaultdict
+
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.sweep.processes import HOST, TIMEOUT_S, Processes
+from bench.throttle import Throttle, processor_s
+from cluster import connect
+from cluster.client import Client, Subscription
+from cluster.config import Config, config_from
+from cluster.messages import CONNECTION_POINT
+
+RULE = "temp is number then when temp > 8 silent 1d per device"
+"""An alarm whose `silent` keeps state and a timer for every key."""
+PUBLISHERS = 4
+BATCH = 250
+BATCHES_IN_FLIGHT = 4
+FLAPPING = 997
+"""One of this many devices starts or ends an alarm with each of its readings."""
+NEVER_MS = 3_600_000
+
+
+def _config(size: int, keys: int, directory: str) -> Config:
+    limits = {"keys": 2 * keys, "client_keys": 2 * keys, "client_bytes": 1 << 40, "bytes": 1 << 40}
+    return config_from(
+        {
+            "data_directory": directory,
+            "layers": {"connection_points": size, "access_points": 1, "matchers": 1, "exit_points": 1},
+            "client_port": {"host": HOST, "port": 0},
+            "mqtt": {"enabled": False},
+            "metrics": {"enabled": False},
+            "folding": {**limits, "divide_keys": 1},
+            "timing": {"client_heartbeat_ms": NEVER_MS, "role_lost_ms": NEVER_MS},
+        }
+    )
+
+
+class Fleet:
+    """Devices that report in turn. Each publisher has its own devices, so that a device's readings are ordered."""
+
+    def __init__(self, keys: int, publishers: list[Client]) -> None:
+        self._publishers = publishers
+        self._each = keys // len(publishers)
+        self._sent = [0] * len(publishers)
+        self.acknowledged = 0
+        self._owed: Counter[int] = Counter()
+        self._received: Counter[int] = Counter()
+
+    def _reading(self, publisher: int) -> dict[str, int]:
+        turn, own = divmod(self._sent[publisher], self._each)
+        self._sent[publisher] += 1
+        device = publisher * self._each + own
+        if device % FLAPPING:
+            return {"device": device, "temp": 4}
+        self._owed[device] += 1
+        return {"device": device, "temp": 4 if turn % 2 else 9}
+
+    async def _publish(self, publisher: int, until_s: float, count: float) -> None:
+        while time.monotonic() < until_s and self._sent[publisher] < count:
+            await self._publishers[publisher].publish_many([self._reading(publisher) for _ in range(BATCH)])
+            self.acknowledged += BATCH
+
+    async def publish(self, *, seconds: float = float("inf"), turns: float = float("inf")) -> None:
+        """Publish as fast as the condition acknowledges: for some time, or until all have reported `turns` times."""
+        until_s, publishers = time.monotonic() + seconds, list(range(len(self._publishers))) * BATCHES_IN_FLIGHT
+        await asyncio.gather(*(self._publish(one, until_s, turns * self._each) for one in publishers))
+
+    async def check(self, alarms: Subscription) -> int:
+        """Read all results that are due, and return their number. Raises RuntimeError if one is wrong."""
+        while self._received.total() < self._owed.total():
+            one = await asyncio.wait_for(anext(alarms), TIMEOUT_S)
+            device = one.attributes["device"]
+            if one.what != ("left" if self._received[device] % 2 else "entered"):
+                raise RuntimeError(f"{one.what!r} is result {self._received[device] + 1} of device {device}")
+            self._received[device] += 1
+        if self._received != self._owed:
+            raise RuntimeError("some devices have too many results, and others too few")
+        return self._received.total()
+
+
+async def _spread(cluster: Processes, fleet: Fleet) -> None:
+    """Publish slowly until the connection points have about equally many keys."""
+    async with asyncio.timeout(TIMEOUT_S):
+        while True:
+            members = [one for one in cluster.status()["members"] if one["layer"] == CONNECTION_POINT]
+            rows = [one["counters"].get("fold_rows", 0) for one in members]
+            if min(rows) > 0.8 * max(rows):
+                return
+            await fleet.publish(seconds=0.001)
+            await asyncio.sleep(0.5)
+
+
+async def measure(cluster: Processes, options: argparse.Namespace) -> dict[str, object]:
+    """Return the capacity in readings per second of whole cores, and the busiest slices' CPU time per reading."""
+    urls = [f"kittiwake://{address}" for peer, address in cluster.addresses.items() if peer.layer == CONNECTION_POINT]
+    async with contextlib.AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connect(urls[one % len(urls)])) for one in range(PUBLISHERS + 1)]
+        await clients[0].define("warm", RULE)
+        alarms, fleet = await clients[0].subscribe("condition == 'warm'"), Fleet(options.keys, clients[1:])
+        await _spread(cluster, fleet)
+        await fleet.publish(turns=1)
+        results, rates, costs = await fleet.check(alarms), [], defaultdict(list)
+        for _ in range(options.rounds):
+            with Throttle(options.share) as throttle:
+                throttle.limit(pid for peer, pid in cluster.pids.items() if peer.layer == CONNECTION_POINT)
+                used_s = {peer: processor_s(pid) for peer, pid in cluster.pids.items()}
+                began_s, before = time.monotonic(), fleet.acknowledged
+                await fleet.publish(seconds=options.seconds)
+                count = fleet.acknowledged - before
+                rates.append(round(count / (time.monotonic() - began_s) / options.share))
+            for peer, pid in cluster.pids.items():
+                costs[peer].append(1e6 * (processor_s(pid) - used_s[peer]) / count)
+            results = await fleet.check(alarms)
+    busiest = {peer.layer: statistics.median(costs[peer]) for peer in sorted(costs, key=lambda one: sum(costs[one]))}
+    return {
+        "readings_per_s": statistics.median(rates),
+        "rounds_per_s": rates,
+        "results": results,
+        **{f"{layer}_us": round(cost_us, 2) for layer, cost_us in sorted(busiest.items())},
+    }
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--sizes", default="1,4", help="numbers of connection points; the first is the baseline")
+    parser.add_argument("--share", type=float, default=0.1, help="of a core, for each connection point")
+    parser.add_argument("--seconds", type=float, default=20.0, help="of one round")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(arguments)
+    measurements: dict[str, object] = {"keys": options.keys, "share": options.share}
+    baseline = 0.0
+    for size in map(int, options.sizes.split(",")):
+        with (
+            tempfile.TemporaryDirectory(prefix="kittiwake-divided-") as directory,
+            contextlib.closing(Processes(_config(size, options.keys, directory))) as cluster,
+        ):
+            found = asyncio.run(measure(cluster, options))
+        rate = float(str(found["readings_per_s"]))
+        baseline = baseline or rate
+        measurements |= {
+            f"on_{size}_{name}": one for name, one in (found | {"times": round(rate / baseline, 2)}).items()
+        }
+    show({**measurements, **environment()}, as_json=options.json)
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
