@@ -71,10 +71,10 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     subscriptions: Positive | None = 10_000
     conjunctions: Positive | None = 128
     filter_ms_per_s: Positive | None = 20
-    connections: Positive | None = 10_000
+    connections: Positive | None = 100_000
     stall_ms: Annotated[int, Meta(ge=0)] | None = 30_000
-    durable_sessions: Annotated[int, Meta(ge=0)] | None = 500
-    valid_publications: Annotated[int, Meta(ge=0)] | None = 10_000
+    durable_sessions: Annotated[int, Meta(ge=0)] | None = 100_000
+    valid_publications: Annotated[int, Meta(ge=0)] | None = 250_000
     conditions: Annotated[int, Meta(ge=0)] | None = 100
     filter_bytes: Positive | None = 32 << 20
 

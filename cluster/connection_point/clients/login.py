@@ -300,11 +300,13 @@ class Login:
         """
         limits, user = permission.limits, permission.user
         if is_new and limits.connections is not None and self._users[user] >= limits.connections:
-            raise Refusal("too_many", f"user {user!r} has {limits.connections} connections, as many as its role allows")
+            reason = f"user {user!r} has {limits.connections} connections, as many as its role allows"
+            raise Refusal("too_many", f"{reason} (limits.connections)")
         if limits.durable_sessions is None or not hello.durable or self._resident_sessions.find(hello.client_id):
             return
         if self._resident_sessions.count_of(user) >= limits.durable_sessions:
-            raise Refusal("durable", f"user {user!r} has {limits.durable_sessions} durable sessions, the role's limit")
+            reason = f"user {user!r} has {limits.durable_sessions} durable sessions, the role's limit"
+            raise Refusal("durable", f"{reason} (limits.durable_sessions)")
 
     def left(self, connection: Connection) -> None:
         """Cancel a closed connection's login attempt, and stop counting it towards its user's connection limit."""

@@ -42,7 +42,8 @@ class Usage:
     def user_shortage(self, user: str, most: int | None, times: int = 1) -> str | None:
         """Return why the user's role allows no further publication, or None if it does."""
         if most is not None and self.by_user[user] >= times * most:
-            return f"{most} publications of this user are valid at this connection point, as its role allows"
+            reason = f"{most} publications of this user are valid at this connection point, as its role allows"
+            return f"{reason} (limits.valid_publications)"
         return None
 
     def count_shortage(self, settings: ValidSettings, user: str, times: int = 1) -> str | None:

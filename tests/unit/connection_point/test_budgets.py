@@ -12,6 +12,7 @@ from cluster.connection_point.rules import folds
 from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
 from cluster.testing import LocalCluster
+from cluster.users.document import Limits
 from tests.unit.conversation import conversation
 from tests.unit.mqtt.site import PERSISTENT
 from tests.unit.mqtt.test_many_devices import Fleet
@@ -73,6 +74,13 @@ def test_the_default_counts_leave_space_beside_a_fleet():
     config = Config()
     counts = config.client_limits.connections, config.durable.session_limit[0], config.durable.queue_messages
     assert min(*counts, config.valid.publications, config.folding.keys, config.folding.client_keys) > 2 * FLEET
+
+
+def test_a_fleet_may_share_one_login_and_leaves_space_for_other_users():
+    role, config = Limits(), Config()
+    assert FLEET < role.connections < config.client_limits.connections
+    assert FLEET < role.durable_sessions < config.durable.session_limit[0]
+    assert FLEET < role.valid_publications < config.valid.bytes // 1000
 
 
 def test_the_largest_default_session_can_move():

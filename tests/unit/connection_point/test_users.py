@@ -226,7 +226,7 @@ def test_a_role_limits_connections_and_durable_sessions(edge: Edge) -> None:
     for client_id in ("/1", "/2"):
         say(edge, greeting("pza", client_id=client_id))
     third = say(edge, greeting("pza", client_id="/3"))
-    reason = "user 'pza' has 2 connections, as many as its role allows"
+    reason = "user 'pza' has 2 connections, as many as its role allows (limits.connections)"
     assert edge.bye(third) == frames.Bye("too_many", reason)
     first_again = say(edge, greeting("pza", client_id="/1"))
     assert isinstance(edge.heard(first_again)[0], frames.Welcome), "it replaces its older connection"
@@ -251,7 +251,8 @@ def test_a_role_limits_durable_sessions(edge: Edge) -> None:
         return connection
 
     assert ask("/1") not in edge.closed
-    assert edge.bye(ask("/2")) == frames.Bye("durable", "user 'pza' has 1 durable sessions, the role's limit")
+    reason = "user 'pza' has 1 durable sessions, the role's limit (limits.durable_sessions)"
+    assert edge.bye(ask("/2")) == frames.Bye("durable", reason)
 
 
 def test_operators_read_why_and_never_a_secret(edge: Edge) -> None:
