@@ -29,8 +29,8 @@ from cluster.messages import CONNECTION_POINT
 RULE = "temp is number then when temp > 8 silent 1d per device"
 """An alarm whose `silent` keeps state and a timer for every key."""
 PUBLISHERS = 4
-BATCH = 250
-BATCHES_IN_FLIGHT = 4
+BATCH = 1000
+BATCHES_IN_FLIGHT = 3
 FLAPPING = 997
 """One of this many devices starts or ends an alarm with each of its readings."""
 NEVER_MS = 3_600_000
@@ -85,7 +85,7 @@ class Fleet:
         """Read all results that are due, and return their number. Raises RuntimeError if one is wrong."""
         while self._received.total() < self._owed.total():
             one = await asyncio.wait_for(anext(alarms), TIMEOUT_S)
-            device = one.attributes["device"]
+            device = int(str(one.attributes["device"]))
             if one.what != ("left" if self._received[device] % 2 else "entered"):
                 raise RuntimeError(f"{one.what!r} is result {self._received[device] + 1} of device {device}")
             self._received[device] += 1

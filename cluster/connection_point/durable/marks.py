@@ -27,7 +27,7 @@ other sessions. This is the price of not tracking every publisher forever.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import numpy as np
 
@@ -53,13 +53,8 @@ class SessionMarks(Watermarks):
             self.since_ms = now_ms
         return now_ms - self.since_ms > away_ms
 
-    def new_of(self, chunk: Chunk, mark: Callable[[tuple[str, int], int], bool]) -> Chunk:
-        """Remove duplicates from the chunk. `mark` records a publication and returns whether it is new."""
-        kept: list[int] = []
-        of_run = columns.unpack(columns.UINT32, chunk.run)
-        for place, (run, sequence) in enumerate(
-            zip(of_run, columns.unpack(columns.UINT64, chunk.sequence), strict=True)
-        ):
-            if mark(chunk.runs[run][:2], sequence):
-                kept.append(place)
-        return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
+    def new_of(self, chunk: Chunk) -> Chunk:
+        """Record the chunk's publications, and return those that are not duplicates."""
+        runs = map(chunk.runs.__getitem__, columns.unpack(columns.UINT32, chunk.run))
+        duplicates = self.take(runs, columns.unpack(columns.UINT64, chunk.sequence))
+        return chunk.select(np.delete(np.arange(len(chunk)), sorted(duplicates))) if duplicates else chunk

@@ -705,7 +705,10 @@ class DurableSession(SessionQueue):
     def deduplicate(self, chunk: Chunk) -> Chunk:
         """Remove the publications that this migrated session has already received, here or before it moved."""
         assert self.marks is not None, f"{self.client_id} has not moved"
-        return self.marks.new_of(chunk, self.mark)
+        new = self.marks.new_of(chunk)
+        for origin in dict.fromkeys(new.runs[run][:2] for run in set(columns.unpack(columns.UINT32, new.run))):
+            self._journal.write(SaveMark(self.number, *origin, self.marks.upto(origin)))
+        return new
 
     def mark(self, origin: tuple[str, int], sequence: int) -> bool:
         """Record a publisher's sequence number for deduplication, and return whether it is new.
