@@ -55,7 +55,9 @@ async def test_the_command_line(monkeypatch):
         assert await command("list") == (0, "no condition is defined")
         assert "high runs at connection point 0" in (await command("define", "high", HIGH))[1]
         await command("define", "few", "true then every 1s", "--of", "high")
-        assert (await command("list"))[1].endswith(f"- high true then every 1s high running defined - - {HIGH}")
+        few = "- high 1 core (it needs all keys) true then every 1s"
+        high = f"high running defined - - 1 core (the cluster has one connection point) {HIGH}"
+        assert (await command("list"))[1].endswith(f"{few} {high}")
         assert json.loads((await command("show", "high", "--json"))[1])["taken_by"] == ["few"]
         assert await command("remove", "few") == (0, "few is removed")
         for words, message in (

@@ -17,7 +17,7 @@ def test_each_key_has_the_results_of_an_undivided_condition(seed):
     assert play(seed).failure is None, f"python -m tests.sim.divided --replay {seed}"
 
 
-@pytest.mark.parametrize("name", map(slow, MUTANTS))
+@pytest.mark.parametrize("name", [slow(name) for name in MUTANTS])
 def test_the_mutant_is_found(name):
     with MUTANTS[name]():
         # The same kinds of fault recur with the period of FAULTS.
