@@ -1,7 +1,7 @@
 """Accepts client connections. The port is bound first, so that its number is known, and opened later.
 
-Each event loop iteration accepts one connection, whereas asyncio's server accepts all pending ones. A connection storm
-therefore waits in the kernel's backlog and does not delay the connected clients.
+Each event loop iteration accepts a few connections, whereas asyncio's server accepts all pending ones. A connection
+storm therefore waits in the kernel's backlog and does not delay the connected clients.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from typing import Any
 from cluster.config import ALL_INTERFACES
 
 BACKLOG = 1024
+PER_TURN = 8
+"""Connections accepted per iteration. With one, each login needs its own disk sync, and a busy broker admits few."""
 REST_S = 1.0
 SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 SHORTAGE_S = 1.0
@@ -136,7 +138,7 @@ class Acceptor:
         self._waiting = None
         if self.is_open:
             for listener in self._sockets:
-                self._loop.add_reader(listener, self._accept, listener)
+                self._loop.add_reader(listener, self._accept_some, listener)
 
     def _unwatch(self) -> None:
         if self._waiting is not None:
@@ -144,6 +146,11 @@ class Acceptor:
             self._waiting = None
         for listener in self._sockets:
             self._loop.remove_reader(listener)
+
+    def _accept_some(self, listener: socket.socket) -> None:
+        for _ in range(PER_TURN):
+            if not self._accept(listener):
+                return
 
     def _accept(self, listener: socket.socket) -> bool:
         """Accept one connection, and return whether there was one."""

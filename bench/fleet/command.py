@@ -74,7 +74,8 @@ async def measure(broker: RunningBroker, ports: list[int], row: Row, options: ar
 
     async def idle_us() -> float:
         await asyncio.sleep(options.seconds / 4)  # for the work that the last phase has left
-        return (await cpu_us(asyncio.sleep(options.seconds)))[0] / options.seconds
+        used_us, _ = await cpu_us(asyncio.sleep(options.seconds))
+        return used_us / float(options.seconds)
 
     def memory_kb() -> float:
         return 1e3 * sum(map(rss_mb, process_tree(broker.root_pid)))

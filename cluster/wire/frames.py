@@ -297,7 +297,7 @@ class Progress(Frame, frozen=True, array_like=True, tag=34, gc=False):
 
 
 LAST_GOODBYE = -1
-"""A `Goodbye.expires_s` that acts like 0, and also promises that the client's instance will never publish again."""
+"""The `Goodbye.expires_s` with which the cluster may delete the deduplication state of the client's instance."""
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
@@ -306,7 +306,10 @@ class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
     end_session: bool = False
     """Whether to delete the durable session instead of keeping it for the next connection."""
     expires_s: int = 0
-    """How long to keep the durable session. 0 uses the value given at login."""
+    """How long to keep the durable session. 0 uses the value given at login.
+
+    So does -1, which also promises that the client's instance will never publish again.
+    """
 
 
 class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):

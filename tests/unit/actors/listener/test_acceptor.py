@@ -107,7 +107,9 @@ def test_no_rest_is_longer_than_the_longest(monkeypatch: pytest.MonkeyPatch) -> 
     run(work())
 
 
-def test_others_have_a_turn_between_two_connections() -> None:
+def test_others_have_a_turn_between_a_few_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(actors.listener.acceptor, "PER_TURN", 2)
+
     async def work() -> None:
         made: list[int] = []
         turns = 0
@@ -127,7 +129,7 @@ def test_others_have_a_turn_between_two_connections() -> None:
         one.close()
         for each in plain:
             each.close()
-        assert len(set(made)) == 10
+        assert len(set(made)) == 5
 
     run(work())
 
@@ -152,7 +154,7 @@ def test_without_descriptors_it_tries_again_later(monkeypatch: pytest.MonkeyPatc
             assert await greeted(port)
 
     run(work())
-    assert Short.tries == 3
+    assert Short.tries == 4  # the last finds no further connection
 
 
 def test_the_port_is_free_after_close() -> None:
