@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import gc
 import socket
 import time
 from collections import deque
@@ -34,6 +35,12 @@ CLOSED_REST_S = 0.004
 
 A network failure closes thousands of connections at once, and cleaning them all up together would starve other clients.
 In addition, each new connection triggers the cleanup of one closed connection.
+"""
+COLLECT_EVERY = 250
+"""The number of new connections after which the young generations of objects are collected.
+
+Python collects them when allocations exceed deallocations. That does not happen while a fleet reconnects, so a single
+collection would later scan the new objects of all devices.
 """
 
 
@@ -213,6 +220,8 @@ class Clients:
             self._dispatch(ClientClosed(self._closed.popleft()))
         client.number = self._next_number
         self._next_number += 1
+        if not client.number % COLLECT_EVERY:
+            gc.collect(1)
         self.sockets[client.number] = client
         self._dispatch(
             ClientConnected(client.number, client.address, client.certificate_name, client.PROTOCOL, client.listener)

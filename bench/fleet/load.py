@@ -109,10 +109,11 @@ class FleetLoad:
         begun_s = time.monotonic()
         returning = asyncio.gather(*(device.come_back(self._port) for device in self._devices))
         sending = asyncio.create_task(self._send_to_all())
-        async with asyncio.timeout(self._timeout_s):
-            await returning
-            back_s = time.monotonic() - begun_s
-            await sending
+        await asyncio.wait([returning], timeout=self._timeout_s)
+        back_s = time.monotonic() - begun_s
+        await asyncio.wait([sending], timeout=self._timeout_s)
+        if not (returning.done() and sending.done()):
+            raise SystemExit(f"bench.fleet: not all devices were back and sent to within {self._timeout_s:g} s")
         return await self._missing(), back_s, sum(device.attempts for device in self._devices)
 
     async def _send_to_all(self) -> None:

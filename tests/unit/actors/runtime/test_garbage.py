@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
-from unittest.mock import patch
+from unittest.mock import call, patch
 
+from actors.listener import clients
+from actors.listener.client_socket import ClientSocket
 from actors.runtime import garbage
 
 
@@ -30,3 +33,15 @@ def test_an_idle_process_with_a_fleet_does_not_collect_fully(monkeypatch):
             collector.get_count.return_value, system.getallocatedblocks.return_value = (0, 0, collections), blocks
             garbage.collect_while_idle()
         assert collector.collect.called
+
+
+def test_the_young_objects_of_new_connections_are_collected_in_small_batches():
+    async def connect():
+        owner = clients.Clients(lambda _: None, None)
+        for _ in range(2 * clients.COLLECT_EVERY):
+            owner.connected(ClientSocket(owner))
+        owner.gathering.close()
+
+    with patch.object(clients, "gc") as collector:
+        asyncio.run(connect())
+    assert collector.collect.call_args_list == 2 * [call(1)]
