@@ -47,7 +47,7 @@ environment.PIECES = 10
 SERIAL = ("tests/live/", "tests/spark/")
 """Folders whose tests start Ray or Spark. Each test can occupy every core, so one process runs them all, in order."""
 SHARED_CLUSTERS = {"large", "small"}
-"""Fixtures of `tests/live` whose clusters run until the session ends."""
+"""Fixtures of `tests/live` whose clusters run until the last live test has ended."""
 
 
 @pytest.fixture(scope="session")

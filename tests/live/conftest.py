@@ -39,7 +39,7 @@ def _unlisted() -> Iterator[None]:
         forget_run_file(one.config)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     """Several slices of every layer, on fixed ports."""
     up = Up(
@@ -54,7 +54,7 @@ def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
         up.kill_everything()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     """A shared process on fixed ports, with a standby coordinator and a one-second client heartbeat."""
     up = Up(
