@@ -7,8 +7,10 @@ import os
 import signal
 import socket
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from actors.background import give_way
 from actors.child_process import exit_if_hung, open_stdin
 
 
@@ -24,6 +26,9 @@ async def _serve(listener: socket.socket) -> None:
     first = await stdin.readline()
     if not first:
         return
+    # Niceness alone lets a query finish its time slice while a notification waits. The loop's own thread does not give
+    # way: its steps are short, and it carries the publications of the HTTP API.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(initializer=give_way))
     config = msgspec.json.decode(first, type=Config)
     site = Site(config, partial(local_client, config))
     async with asyncio.TaskGroup() as tasks:

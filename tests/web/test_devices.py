@@ -43,6 +43,7 @@ async def chart_of(console, device, *names, **body):
 
 async def test_devices_are_named_searched_and_judged_by_their_own_interval(tmp_path, monkeypatch):
     monkeypatch.setattr(scanning, "STEP_ROWS", 7)
+    monkeypatch.setattr(index, "BATCH_ROWS", 2)
 
     def every(step_s, until_s, **attributes):
         return [(until_s + n * step_s, {"temp": n, **attributes}) for n in range(5)]
@@ -78,6 +79,14 @@ async def test_devices_are_named_searched_and_judged_by_their_own_interval(tmp_p
         path.write_bytes(b"damaged" * 1000)
         assert "not up to date" in (await console.ask("devices"))["note"]
         assert names(await console.ask("devices")) == names(listed)
+
+
+async def test_the_list_is_updated_while_an_operator_has_another_screen_open(tmp_path, monkeypatch):
+    store(tmp_path, [(1, {"station": "a"})])
+    async with console_of(tmp_path) as console:
+        await console.ask("status")
+        monkeypatch.setattr(directory.Directory, "start_update", lambda _: None)
+        assert names(await console.ask_until("devices", lambda one: not one["note"])) == ["a"]
 
 
 async def test_a_chart_has_any_number_in_reading_time_and_keeps_the_peaks(tmp_path, monkeypatch):

@@ -146,6 +146,8 @@ class _Console:
                 return _json({})
             if name == "listen":
                 return await self._listen(request, caller)
+            if name == "status":  # every open screen polls it
+                self._devices.keep_current(caller)
             if name not in self._routes:
                 raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
             return _json(await self._serve(self._routes[name], request, caller))

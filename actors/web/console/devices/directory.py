@@ -67,14 +67,18 @@ class Directory:
         self._reading, self.scanning = asyncio.Lock(), asyncio.Lock()
         """One query and one scan for a chart run at a time, so that a customer's requests cannot crowd out others'."""
 
-    async def refresh(self) -> None:
+    def start_update(self) -> None:
         """Start an update if one is due."""
         self.used_s = time.monotonic()
         idle_s = self.used_s - self._updated_s
         if self._updating is None or (self._updating.done() and idle_s >= FRESH_S):
             self._updating = asyncio.create_task(self._update())
             self._patient_until_s = self.used_s + PATIENCE_S * (idle_s > 3 * FRESH_S)
-        if self._patient_until_s > self.used_s:
+
+    async def refresh(self) -> None:
+        """Start an update if one is due. After a pause, wait up to PATIENCE_S for it."""
+        self.start_update()
+        if self._updating is not None and self._patient_until_s > self.used_s:
             await asyncio.wait([self._updating], timeout=self._patient_until_s - self.used_s)
 
     def close(self) -> None:

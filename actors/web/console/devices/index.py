@@ -11,7 +11,7 @@ import contextlib
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
@@ -36,6 +36,8 @@ NAME_CHARACTERS: Final = 256
 BEAT_S, BEATS = 10, 9
 """A device's interval comes from the last BEATS periods of BEAT_S in which it published, so a burst counts once."""
 PAGE_ROWS: Final = 50
+BATCH_ROWS = 100
+"""Sightings added at once. Holding thousands of decoded devices would start full garbage collections."""
 
 Order = Literal["silent", "newest", "name"]
 _ORDERS: Final = {
@@ -175,11 +177,19 @@ class DeviceIndex:
 
     def add(self, sightings: Iterable[Sighting], slot: int, position: OutputPosition) -> None:
         """Add the sightings in one exit point's log up to a position."""
-        devices: dict[str, Device] = {}
+        rest = iter(sightings)
+        while batch := list(islice(rest, BATCH_ROWS)):
+            self._add(batch)
+        self._execute("replace into upto values (?, ?, ?)", (slot, *position))
+
+    def _add(self, sightings: list[Sighting]) -> None:
+        names = [one.device for one in sightings]
+        known = self._execute(f"select name, record from device where name in ({','.join('?' * len(names))})", names)
+        devices = {name: _decode(record) for name, record in known}
         topics, gateways = [], []
         for one in sightings:
             if one.device not in devices:
-                devices[one.device] = self.device(one.device) or Device(one.device)
+                devices[one.device] = Device(one.device)
             devices[one.device].take(one)
             if topic := _topic_of(one):
                 topics.append((f"{topic}/", one.device, one.seen_s))
@@ -195,7 +205,6 @@ class DeviceIndex:
         )
         self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", topics)
         self.add_gateways(gateways)
-        self._execute("replace into upto values (?, ?, ?)", (slot, *position))
 
     def add_gateways(self, seen: Iterable[tuple[str, float]]) -> None:
         self._execute_many(f"insert into gateway values (?, ?) {_SEEN_AGAIN}", seen)

@@ -12,6 +12,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
+from actors.background import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.devices.charts import DeviceChart, is_measured
 from actors.web.console.devices.directory import PATIENCE_S, Directory, folder_of, kept_since_s
@@ -73,7 +74,8 @@ class DevicesScreen:
         }
         self._config, self._watch = site.config, watch
         # One thread for each kind of long work, so that the console can never take more than two cores.
-        self._writer, self._scanner = ThreadPoolExecutor(1, "devices"), ThreadPoolExecutor(1, "charts")
+        self._writer = ThreadPoolExecutor(1, "devices", initializer=give_way)
+        self._scanner = ThreadPoolExecutor(1, "charts", initializer=give_way)
         self._everything = Directory(site.config, EVERYTHING_ALLOWED, self._writer)
         self._directories = {EVERYTHING_ALLOWED.receives: self._everything}
         self._gateways = Gateways(site.config, self._everything)
@@ -93,6 +95,11 @@ class DevicesScreen:
                 directory.close()
             for executor in (self._writer, self._scanner):
                 await asyncio.to_thread(executor.shutdown, cancel_futures=True)
+
+    def keep_current(self, caller: Caller) -> None:
+        """Update the operators' index while one has another screen open, so that this screen need not wait for it."""
+        if caller.is_operator and self._config.output.path is not None:
+            self._everything.start_update()
 
     async def _tidy(self) -> None:
         if self._config.output.path is not None:
