@@ -74,7 +74,7 @@ class LimitWatch:
         yield self._use("durable.total_bytes", fill, has_refused=has_dropped or fill > 1)
         yield self._use("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False
-        has_refused = self._has_risen("valid", parts.validity.counters["valid_not_kept"])
+        has_refused = self._has_risen("valid", parts.validity.store.refused)
         for setting, fill, subject in parts.validity.store.fills():
             yield self._use(setting, fill, subject, has_refused=has_refused)
 

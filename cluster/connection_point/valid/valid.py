@@ -102,6 +102,8 @@ class ValidPublications:
         self._usage = Usage()
         self._decided_usage = Usage()
         self.index = ValidIndex()
+        self.refused = 0
+        """The number of publications that `valid.publications` or `valid.bytes` has refused, but no role's limit."""
         self.decisions = 0
         """A counter that grows whenever a publication stops waiting for its version.
 
@@ -157,7 +159,9 @@ class ValidPublications:
         # Each limit applies only if the publication can raise what it counts. Replacing one's own publication leaves
         # the user's count unchanged, replacing any leaves the total count unchanged, and only a larger one adds bytes.
         is_own = holder is not None and sharer_of(holder[0]) == user
-        reason = None if is_own else usage.user_shortage(user, user_most, times)
+        if not is_own and (by_role := usage.user_shortage(user, user_most, times)):
+            return by_role
+        reason: str | None = None
         if holder is None:
             for setting, fill in usage.result_fills(settings, user).items() if kind else ():
                 if fill >= 1:
@@ -167,6 +171,8 @@ class ValidPublications:
             reason = reason or usage.byte_shortage(settings, sharer, valid.size, times)
         if reason is None:
             self._put(key, valid)
+        else:
+            self.refused += 1
         return reason
 
     def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None, login: str) -> str | None:
@@ -178,10 +184,13 @@ class ValidPublications:
         settings, usage, user = self._settings, self._decided_usage, _sharer(key, self._valid[key])
         is_own = any(sharer_of(one.publisher) == user for one in replaced)
         reason = None if is_own else usage.user_shortage(user, user_most)
-        if replaced:
+        if replaced or reason is not None:
             return reason
         size, sharer = self._valid[key].size, user if login or key[0].startswith(PUBLISHER_PREFIX) else ""
-        return reason or usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
+        reason = usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
+        if reason is not None:
+            self.refused += 1
+        return reason
 
     def take(self, key: Key, valid: Kept) -> None:
         """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""

@@ -14,9 +14,9 @@ from cluster.wire import frames
 from tests.unit.edge import Edge, hello
 
 
-def edge_for(receive: str = "all", **limits: Any) -> Edge:
+def edge_for(receive: str = "all", config: Config | None = None, **limits: Any) -> Edge:
     """Return a connection point with the users pza and other, whose role has these limits."""
-    edge = Edge(Config())
+    edge = Edge(config or Config())
     role = Role(publish="all", receive=receive, limits=Limits(**limits))
     users = {name: User(role="one", certificate=name) for name in ("pza", "other")}
     edge.feed(Received(COORDINATOR_PEER, Users(1, encode(UsersDocument({"one": role}, users)))))

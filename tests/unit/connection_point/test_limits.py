@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
-from cluster.config import Config
+from cluster.config import Config, ValidSettings
+from cluster.health import LIMIT_GAUGE, REFUSING_GAUGE
 from cluster.wire import frames
 from tests.unit.connection_point.support import asked, edge_for, enter
 from tests.unit.edge import publish
@@ -57,6 +59,22 @@ def test_valid_publications_beyond_the_role_s_limit_are_delivered_and_not_kept()
         edge.pass_ms(50)
     gauges = edge.machine.gauges()
     assert (gauges["valid_publications"], gauges["valid_not_kept"], gauges["refused_valid"]) == (4, 2, 2)
+
+
+@pytest.mark.parametrize("keys", [[], ["a", "b", "c"]])
+@pytest.mark.parametrize(
+    ("role_limit", "valid_for_ms", "is_fault"), [(2, 1000, False), (9, 9001, False), (9, 1000, True)]
+)
+def test_a_full_store_is_a_fault_only_if_its_own_limit_refuses(keys, role_limit, valid_for_ms, is_fault) -> None:
+    edge = edge_for(config=Config(valid=ValidSettings(publications=2, for_s_max=9)), valid_publications=role_limit)
+    connection = enter(edge)
+    edge.say(connection, msgspec.structs.replace(publish(1, 2), valid_for_ms=9000, keys=keys[:2]))
+    edge.say(connection, msgspec.structs.replace(publish(3), valid_for_ms=valid_for_ms, keys=keys[2:]))
+    edge.drain()
+    edge.pass_ms(2000)
+    gauges = edge.machine.gauges()
+    assert (gauges["valid_not_kept"], gauges[f"{LIMIT_GAUGE}valid.publications:"]) == (1, 100)
+    assert (f"{REFUSING_GAUGE}valid.publications:" in gauges) == is_fault
 
 
 def test_who_may_hold_up_nobody_is_sent_off_when_it_does() -> None:
