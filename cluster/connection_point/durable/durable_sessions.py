@@ -104,6 +104,7 @@ class DurableSessions:
                 session.subscriptions.held[number] = SubscriptionChange(
                     self._changes.number(), identity, held.normal_form, group_member(session, number)
                 )
+                self._table.shared_rules.update(durable.number, number, held.normal_form)
             self._unregistered[durable.number] = session
             self._mqtt_sessions.restored(durable)
             self.deadlines.watch(durable)

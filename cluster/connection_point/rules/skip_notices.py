@@ -11,7 +11,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from cluster.conditions.definition import shared_name
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, SkipNotice
 from cluster.connection_point.state.clock import Clock
@@ -102,10 +101,8 @@ class SkipNotices:
     def received(self, message: SharedRuleSkipped) -> None:
         """Send a shared rule's notice to the rule's subscribers at this connection point."""
         fields = message.reason, message.count, message.detail, message.rule, message.has_used
-        for session in self._table.sessions.values():
-            for number, held in session.subscriptions.held.items():
-                if shared_name(held.normal_form) == message.name:
-                    self._write(session, Skipped(number, *fields))
+        for session, number in self._table.shared_rules.subscribers(message.name):
+            self._write(session, Skipped(number, *fields))
 
     def _write(self, session: Session, frame: Skipped) -> None:
         if session.rules.takes_notices and session.greeting is None:

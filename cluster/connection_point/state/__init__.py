@@ -3,6 +3,7 @@
 clock         the current time
 membership    this connection point's slot, and the current and next view
 table         the connections and sessions
+shared_rules  the subscribers of each shared rule
 output        the instructions that the current event has produced
 counters      the counters that become metrics
 """

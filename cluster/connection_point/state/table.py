@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.state.shared_rules import SharedRules
 
 
 @dataclass(slots=True)
@@ -24,3 +25,7 @@ class ClientTable:
     """The numbers of the sessions whose subscriptions or queues have changed since the last tick."""
     stalled: dict[int, Session] = field(default_factory=dict)
     """The sessions, by number, that may have `Session.stalled_ms` set."""
+    shared_rules: SharedRules = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.shared_rules = SharedRules(self.sessions)

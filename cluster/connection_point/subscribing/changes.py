@@ -167,6 +167,7 @@ class Changes:
         If the client closed the subscription, `closed` is the subscription's number.
         """
         self._table.recounted.add(session)
+        self._table.shared_rules.update(session, subscription & SUBSCRIPTION_MASK, normal_form)
         self._on_change(session, subscription & SUBSCRIPTION_MASK)
         if normal_form is not None and _REMOVED in normal_form:
             self._on_uplink()

@@ -10,6 +10,7 @@ from cluster.testing import LocalCluster
 from cluster.wire.results import SHARED_ATTRIBUTE
 from tests.unit.conditions.helpers import COUNT, gauge, rest, states_are, take, valid
 from tests.unit.conversation import conversation
+from tests.unit.mqtt.site import PERSISTENT, Site
 
 
 def seen(one):
@@ -61,6 +62,20 @@ async def test_the_lease_ends_only_when_no_session_has_the_subscription():
         await (await client.subscribe(every=1, shared=True)).close()
         await states_are(cluster, "running")
         assert [(one.kind, one.text) for one in await client.conditions()] == [("shared", COUNT)]
+
+
+def test_the_lease_follows_a_restored_session_and_ends_with_it():
+    site = Site(folding=FoldingSettings(shared_lease_s=2))
+    site.device("away", f"where/{COUNT} shared/#", **PERSISTENT).drop()
+    site.crash(peer := site.assembly.connection_points()[0])
+    site.wait(4)
+    parts = site.assembly.roles[peer].machine.parts
+    assert [one.kind for one in parts.condition_requests._leased.values()] == ["shared"]
+    site.device("away")  # a clean start ends the session
+    site.wait(1)
+    assert (
+        parts.condition_requests._leased == parts.table.shared_rules._by_name == parts.table.shared_rules._names == {}
+    )
 
 
 @pytest.mark.parametrize("text", ["x > $limit then every 1s shared", "true then only x > $limit shared"])

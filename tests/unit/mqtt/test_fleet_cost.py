@@ -12,6 +12,7 @@ from cluster.connection_point.durable import deadlines
 from cluster.connection_point.inspection import session_totals
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_SET
 from cluster.messages import ClientClosed, ClientConnected
+from cluster.messages.relay import SharedRuleSkipped
 from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest, Will
 from cluster.mqtt.reader import KnownTopics
 from tests.unit.mqtt.cost_support import calls_of
@@ -19,6 +20,7 @@ from tests.unit.mqtt.many_devices_support import Fleet
 from tests.unit.mqtt.site import PERSISTENT, Site
 
 SMALL, LARGE = 10, 80
+SHARED_RULE = "where/exists t then when t > 8 per topic shared/#"
 
 
 @pytest.fixture(autouse=True)
@@ -76,6 +78,22 @@ def test_the_work_per_event_is_the_same_in_a_larger_fleet():
     fleet.wait(2000)
     assert calls_of(lambda: fleet.wait(10_000)) - idle <= 10 * 3 * (LARGE - SMALL), "calls per device and second"
     assert fleet.gauges()["subscriptions"] == LARGE + 2
+
+
+def test_a_shared_rule_costs_the_same_in_a_larger_fleet():
+    def grow(numbers):
+        """Add devices of which every other one shares the rule; return the cost of a renewal and of a notice."""
+        connect(fleet, numbers)
+        subscribe(fleet, numbers[1::2])
+        fleet.send({number: SubscribePacket(1, (TopicRequest(SHARED_RULE),)) for number in numbers[::2]})
+        fleet.settle()
+        costs = calls_of(parts.condition_requests._renew_leases), calls_of(lambda: parts.folds.notices.received(other))
+        assert len(parts.condition_requests._leased) == 1
+        return costs
+
+    fleet, other = Fleet(0), SharedRuleSkipped("shared:other", "no_key", 1, "", "", False)
+    parts = fleet.assembly.roles[fleet.peer].machine.parts
+    assert grow(range(1, 3)) == grow(range(3, SMALL))
 
 
 @pytest.mark.slow

@@ -141,16 +141,12 @@ class ConditionRequests:
     def _renew_leases(self) -> None:
         """Send the coordinator all shared rules that have subscribers here. It starts any that are not running."""
         known, self._leased = self._leased, {}
-        names: dict[str, None] = {}
-        for session in self._table.sessions.values():
-            for number, held in session.subscriptions.held.items():
-                name = shared_name(held.normal_form)
-                if name and name not in self._leased:
-                    names[name] = None
-                    definition = known.get(name) or self._definition_of(session, number)
-                    if definition is not None and definition.name == name:
-                        self._leased[name] = _of(definition, session.permission)
-        for name in names:
+        for name in self._table.shared_rules.names():
+            for session, number in self._table.shared_rules.subscribers(name):
+                definition = known.get(name) or self._definition_of(session, number)
+                if definition is not None and definition.name == name:
+                    self._leased[name] = _of(definition, session.permission)
+                    break
             request = ConditionRequest(0, "renew", self._leased.get(name, Definition(name)))
             self._out.append(Send(COORDINATOR_PEER, request))
 
