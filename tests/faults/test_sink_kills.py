@@ -42,8 +42,15 @@ async def rows(url, statement):
 
 async def wait_for_row(url, n):
     async with asyncio.timeout(PATIENCE_S):
-        while not await rows(url, f"SELECT n FROM r WHERE n >= {n} LIMIT 1"):
+        while not await rows(url, f"SELECT max(n) FROM r HAVING max(n) >= {n}"):
             await asyncio.sleep(0.03)
+
+
+async def index_table(url):
+    """Index the table once the sink has created it. Otherwise, each poll would read all of its millions of rows."""
+    await wait_for_row(url, 0)
+    async with await psycopg.AsyncConnection.connect(url) as connection:
+        await connection.execute("CREATE INDEX ON r (n)")
 
 
 async def scenario(folder, server, kills):
@@ -67,6 +74,7 @@ async def scenario(folder, server, kills):
         config = load_config(folder / "config.yaml")
         async with connect(address) as client:
             publishing = asyncio.create_task(publish(client))
+            await index_table(url)
             victims = [one for _ in range(kills // 3 + 1) for one in rng.sample(["sink", "broker", "database"], 3)]
             killed = None
             for victim in victims[:kills]:
