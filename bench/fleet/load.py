@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import math
 import random
 import time
 import zlib
@@ -30,6 +31,8 @@ class FleetDevice(PersistentClient):
         self.owed: set[bytes] = set()
         """The payloads that were published to the device and have not arrived."""
         self.attempts = 0
+        self.back_s = math.inf
+        """The monotonic time of the login by `stay_connected`; infinite while it has no connection."""
         self._is_lost = False
         # One address has too few ports for a fleet, and Linux takes milliseconds to find one of the last.
         self._source = f"127.0.0.{1 + zlib.crc32(name.encode()) % 250}"
@@ -57,8 +60,22 @@ class FleetDevice(PersistentClient):
         if self._is_lost:
             raise ConnectionError(f"the broker has refused {self.name}")
 
-    async def come_back(self, port: int) -> None:
-        """Drop the connection and resume the session, with the randomised backoff of a device's firmware."""
+    async def stay_connected(self, port: int) -> None:
+        """Drop the connection, and resume the session now and after every later loss.
+
+        Such losses happen in a storm. The kernel still retransmits the CONNECT of an attempt that the device has given
+        up, and when it arrives, MQTT requires the broker to close the device's newer connection.
+        """
+        while True:
+            await self._come_back(port)
+            self.back_s = time.monotonic()
+            while not self._is_lost:
+                self._answered.clear()
+                await self._answered.wait()
+            self.back_s = math.inf
+
+    async def _come_back(self, port: int) -> None:
+        """Try to log in until it succeeds, with the randomised backoff of a device's firmware."""
         backoff_s = 0.0
         while True:
             self.transport.abort()
@@ -120,14 +137,17 @@ class FleetLoad:
         Also returns the seconds until all were logged in again, and the number of their attempts.
         """
         begun_s = time.monotonic()
-        returning = asyncio.gather(*(device.come_back(self._port) for device in self._devices))
-        sending = asyncio.create_task(self._send_to_all())
-        await asyncio.wait([returning], timeout=self._timeout_s)
-        back_s = time.monotonic() - begun_s
-        await asyncio.wait([sending], timeout=max(self._timeout_s - back_s, 0))
-        if not (returning.done() and sending.done()):
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(device.stay_connected(self._port)) for device in self._devices]
+            sending = group.create_task(self._send_to_all())
+            is_back = await self._until(lambda: sending.done() and all(one.back_s < math.inf for one in self._devices))
+            back_s = max(one.back_s for one in self._devices) - begun_s
+            missing = await self._missing() if is_back else 0
+            for task in (sending, *tasks):
+                task.cancel()
+        if not is_back:
             raise SystemExit(f"bench.fleet: not all devices were back and sent to within {self._timeout_s:g} s")
-        return await self._missing(), back_s, sum(device.attempts for device in self._devices)
+        return missing, back_s, sum(device.attempts for device in self._devices)
 
     async def _send_to_all(self) -> None:
         for device in self._devices:
@@ -142,10 +162,11 @@ class FleetLoad:
             device.owed.clear()
         return missing
 
-    async def _until(self, is_done: Callable[[], bool]) -> None:
+    async def _until(self, is_done: Callable[[], bool]) -> bool:
         deadline = time.monotonic() + self._timeout_s
         while not is_done() and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
+        return is_done()
 
 
 async def _serve(load: FleetLoad, pipe: Connection) -> None:
