@@ -39,6 +39,8 @@ class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     after: tuple[str, int, int] | None
     """The pagination cursor: return only publications after this (publisher, instance, sequence)."""
     normal_form: bytes
+    wait_after: tuple[str, int, int] | None = None
+    """The reply waits until its keyed publications after this one have been delivered live. None means no wait."""
 
 
 class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=2, gc=False):
@@ -54,6 +56,8 @@ class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
 
     If one of them has a lower version, all older publications with its key are already deleted.
     """
+    waited_ms: int = 0
+    """How long the page has waited for publications that were in flight."""
 
 
 class ValidSearches(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=60, gc=False):

@@ -337,6 +337,13 @@ class PublicationIntake:
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
         if keys:
             publications.claimed_in = self._claimed_in = self._validity.replacing.last
+            if not self._membership.recovering:  # else `send_unacknowledged` sends and tracks them
+                self._track(session, frame.first_sequence, len(payloads))
+
+    def _track(self, session: Session, first: int, count: int) -> None:
+        """Make searches for retained publications wait until these sequences have been delivered."""
+        origin = publisher_of(session.client_id), session.instance
+        self._validity.in_flight.add(session.publications.key, origin, first, first + count - 1, self._validity.now_ms)
 
     def _start(self, session: Session, first: int) -> None:
         """Set the sequence with which a connection starts. Raises Refusal if the connection has already published."""
@@ -387,6 +394,7 @@ class PublicationIntake:
                 if is_saved:
                     count_late()
                 else:
+                    self._validity.in_flight.delivered(client, upto)
                     self._validity.when(self._settled_in, self._claimed_in, count_late)
                 continue
             assert upto < (own.next_sequence or 0), f"{session.client_id}: {upto} is acknowledged but not published"
@@ -440,6 +448,7 @@ class PublicationIntake:
     def _defer(self, session: Session, entry: _Entry) -> None:
         """Apply an acknowledgement once the client's retained publications up to it are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
+        self._validity.in_flight.delivered(own.key, upto)
         batch = self._validity.settle(
             publisher_of(session.client_id), session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
         )
@@ -537,6 +546,8 @@ class PublicationIntake:
         for session in sessions:
             access_point = session.access_point
             for taken in session.publications.unacknowledged:
+                if session.publications.kept_any:
+                    self._track(session, taken[0].first_sequence, taken[0].count)
                 self._forwarder.publish(access_point, taken)
                 counts[access_point] = counts.get(access_point, 0) + taken[0].count
                 self._counters["sent_again"] += taken[0].count

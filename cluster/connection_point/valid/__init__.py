@@ -4,6 +4,7 @@ valid             stores one connection point's valid publications
 capacity          applies the limits on their number and size
 index             finds the candidates for a filter by topic, topic level or attribute value
 search            produces one page of the matching publications
+in_flight         delays a page that could overtake an older live publication with the same key
 initial           merges and deduplicates all connection points' results for one new subscription
 initial_delivery  writes the merged results to the client or its durable queue
 replacing         keeps one valid publication per replacing key across the cluster

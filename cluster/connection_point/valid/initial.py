@@ -7,6 +7,7 @@ the merge position, because publications may have moved.
 
 While one publication replaces another (`replacing.py`), the results may contain both, in either order. The older one is
 never delivered after the newer one. This requires tracking only versions whose replacement may be incomplete.
+Nor does an older one arrive live after the newer one was in the results (`in_flight.py`).
 
 A publication can be both in the results and matched live. If the live copy arrives first, that publication and the
 publisher's later ones are skipped in the results. If the result is delivered first, `admits` drops the live copy. A
@@ -38,6 +39,9 @@ from cluster.wire.split import is_split, publications_of, reading_count
 Origin = tuple[str, int]
 """(publisher, instance), where the instance identifies one run of the publisher's program."""
 
+WAIT_MS = 2_000
+"""How long a search waits for publications that are in flight (`in_flight.py`)."""
+
 
 @dataclass(slots=True)
 class PartialAnswer:
@@ -66,6 +70,8 @@ class Initial:
         If so, no retained publication is skipped on the assumption that it also arrives live.
         """
         self.parts: dict[int, PartialAnswer] = {}
+        self.waited_ms = 0
+        """How long the pages so far have waited for publications in flight."""
         self._ended = False
         self._live_from: dict[Origin, int] = {}
         self._given: dict[Origin, set[int]] = {}
@@ -90,6 +96,21 @@ class Initial:
             for slot, part in self.parts.items()
             if not part.buffer and not part.ended and part.query is None
         ]
+
+    def wait_after(self, after: Key | None) -> Key | None:
+        """Return the id after which the next page must wait for publications in flight; None if it must not wait.
+
+        Args:
+            after: The id after which the page starts.
+        """
+        if self.waited_ms >= WAIT_MS:
+            return None
+        if after is None:
+            return "", 0, 0
+        # `take` skips the rest of a publisher that already arrives live. Waiting for it would keep the search behind a
+        # fast publisher for ever.
+        is_live = self._live_from.get(after[:2], after[2] + 1) <= after[2]
+        return (after[0], after[1], 1 << 63) if is_live else after
 
     def queries(self) -> list[int]:
         """Return the ids of the pending requests for pages of retained publications."""

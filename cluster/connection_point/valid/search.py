@@ -39,6 +39,8 @@ class ValidSearch:
         self._looks_left = most_looked_at
         self._sorted: list[Key] | None = None  # the candidates, if they are few
         self._sets: list[Set[Key]] | None = None  # the sets that all contain each candidate
+        self.wait_after: Key | None = None
+        """See `FindValid.wait_after`."""
         self.found: list[ValidPublication] = []
         self.ended = False
         self.waits = False
@@ -51,6 +53,12 @@ class ValidSearch:
     def full(self) -> bool:
         """Whether the page is ready to send, because the search has ended or reached a size or scan limit."""
         return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
+
+    @property
+    def awaited(self) -> list[ValidPublication]:
+        """The results that must not be in flight when the page is sent."""
+        after = self.wait_after
+        return [one for one in self.found if after is not None and (one.publisher, one.instance, one.sequence) > after]
 
     def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
         """Test up to `looks` more candidates against the filter, and return the cost.

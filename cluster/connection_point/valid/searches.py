@@ -5,6 +5,11 @@ Searches share a scan budget in each round, so that a large one does not delay l
 
 from __future__ import annotations
 
+from functools import partial
+
+import msgspec
+
+from cluster.connection_point.valid.in_flight import InFlight
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.peers import ValidPeers
 from cluster.connection_point.valid.replacing import Replacing
@@ -42,10 +47,11 @@ Asker = tuple[int, int]
 class Searches:
     """Requests pages for this connection point's subscriptions, and produces the pages that its peers request."""
 
-    def __init__(self, peers: ValidPeers, store: ValidPublications, replacing: Replacing) -> None:
+    def __init__(self, peers: ValidPeers, store: ValidPublications, replacing: Replacing, in_flight: InFlight) -> None:
         self._peers = peers
         self._store = store
         self._replacing = replacing
+        self._in_flight = in_flight
         self.now_ms = 0
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}
@@ -66,6 +72,7 @@ class Searches:
         self._pieces.clear()
         self._held_up.clear()
         self._unsent.clear()
+        self._in_flight.clear()
 
     def restart(self) -> None:
         """Request all pending pages again."""
@@ -76,8 +83,8 @@ class Searches:
 
     def received(self, sender: int, content: FindValid | FoundValid | ValidSearches) -> None:
         match content:
-            case FindValid(query, after, normal_form):
-                self._pieces[sender, query] = _search(sender, normal_form, after)
+            case FindValid(query, after, normal_form, wait_after):
+                self._pieces[sender, query] = _search(sender, normal_form, after, wait_after)
             case FoundValid():
                 self._found(content)
             case ValidSearches(messages):
@@ -97,19 +104,20 @@ class Searches:
         """
         is_ready = False
         for slot, part in () if self._peers.is_silent else initial.due():
-            search = None
+            search, wait_after = None, initial.wait_after(part.after)
             if slot == self._peers.slot:
-                search = _search(slot, initial.normal_form, part.after)
+                search = _search(slot, initial.normal_form, part.after, wait_after)
                 if self._direct_looks > 0:
                     self._direct_looks -= search.step(self._store, self.now_ms, max(DIRECT_LOOKS // search.cost, 1))
-                if search.ended:
+                if search.ended and not any(map(self._in_flight.includes, search.awaited)):
                     self._take_page(initial, slot, search.found, search.after, True, self._replacing.floor)
                     is_ready = True
                     continue
             part.query = self._peers.new_number()
             self._queries[part.query] = ((session, initial.number), initial, slot)
             if search is None:
-                self._unsent.setdefault(slot, []).append(FindValid(part.query, part.after, initial.normal_form))
+                request = FindValid(part.query, part.after, initial.normal_form, wait_after)
+                self._unsent.setdefault(slot, []).append(request)
             else:
                 self._pieces[slot, part.query] = search
         return is_ready
@@ -125,6 +133,7 @@ class Searches:
         asked = self._queries.pop(answer.query, None)
         if asked is not None:
             asker, initial, slot = asked
+            initial.waited_ms += answer.waited_ms
             self._take_page(initial, slot, answer.publications, answer.upto, answer.ended, answer.floor)
             self.found.add(asker)
 
@@ -158,19 +167,25 @@ class Searches:
                 continue
             sender, query = key
             answer = FoundValid(query, piece.found, piece.after, piece.ended, self._replacing.floor)
-            if sender == self._peers.slot:
-                self._found(answer)
-            else:
-                self._unsent.setdefault(sender, []).append(answer)
+            self._in_flight.when_delivered(piece.awaited, partial(self._answer, sender, answer, self.now_ms))
         while self._unsent:
             slot, messages = self._unsent.popitem()
             self._peers.send_all([slot], messages[0] if len(messages) == 1 else ValidSearches(messages))
 
+    def _answer(self, asker: int, answer: FoundValid, found_ms: int) -> None:
+        answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)
+        if asker == self._peers.slot:
+            self._found(answer)
+        else:
+            self._unsent.setdefault(asker, []).append(answer)
 
-def _search(asker: int, normal_form: bytes, after: Key | None) -> ValidSearch:
+
+def _search(asker: int, normal_form: bytes, after: Key | None, wait_after: Key | None) -> ValidSearch:
     try:
         form = decode_normal(normal_form)
     except CodecError as error:
         raise AssertionError(f"connection point {asker} asks with {error}") from error
     cost = 1 + len(normal_form) // LOOKS_BYTES
-    return ValidSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
+    search = ValidSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
+    search.wait_after = wait_after
+    return search

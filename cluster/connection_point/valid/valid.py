@@ -103,7 +103,7 @@ class ValidPublications:
         self._decided_usage = Usage()
         self.index = ValidIndex()
         self.refused = 0
-        """The number of publications that `valid.publications` or `valid.bytes` has refused, but no role's limit."""
+        """How many publications `valid.publications` or `valid.bytes` has refused. A role's refusals do not count."""
         self.decisions = 0
         """A counter that grows whenever a publication stops waiting for its version.
 

@@ -23,6 +23,7 @@ from functools import partial
 from cluster.config import Config
 from cluster.connection_point.journal import Journal, OfValid, Recovered
 from cluster.connection_point.valid.handover import ValidHandover
+from cluster.connection_point.valid.in_flight import InFlight
 from cluster.connection_point.valid.peers import SendTo, ValidPeers
 from cluster.connection_point.valid.replacing import NOBODY, Deny, Permits, Replacing
 from cluster.connection_point.valid.searches import Searches
@@ -103,7 +104,8 @@ class Validity:
         self._next_warning_ms = 0
         names = ("valid_kept", "valid_not_kept", "valid_expired", "valid_handed_over", "valid_restored")
         self.counters = dict.fromkeys(names, 0)
-        self.searches = Searches(self._peers, self.store, self.replacing)
+        self.in_flight = InFlight()
+        self.searches = Searches(self._peers, self.store, self.replacing, self.in_flight)
         self.handover = ValidHandover(self._peers, self.store, self.replacing, self.counters, self._is_written)
 
     def gauges(self) -> dict[str, int]:
@@ -404,6 +406,7 @@ class Validity:
             self.store.begin(now_ms)
         self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms
         self.counters["valid_expired"] += self.store.expire(now_ms)
+        self.in_flight.tick(now_ms)
         if self._peers.is_silent:
             return
         self.replacing.tick(now_ms)
