@@ -6,15 +6,17 @@ duplicate. Once the live copies have arrived, `Initial.take` skips the result in
 
 The publisher's acknowledgement shows that they have arrived. A full queue withholds it, possibly the queue of the very
 subscriber that waits for the page. Such a queue delays only the acknowledgement and not the copies, so a publication
-also counts as delivered after WAIT_MS. A search whose pages have waited that long in all does not wait again.
+also counts as delivered after WAIT_MS. A search waits no longer than that in all for one connection point.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from operator import itemgetter
 
 from cluster.connection_point.valid.initial import WAIT_MS, Origin
 from cluster.messages import ValidPublication
@@ -30,7 +32,7 @@ class _Flight:
     delivered: int
     last: int
     waiting: list[tuple[int, Callable[[], None]]] = field(default_factory=list)
-    """The callbacks, each with the sequence that it waits for."""
+    """The callbacks, each with the sequence that it waits for, sorted by it."""
 
 
 class InFlight:
@@ -65,12 +67,10 @@ class InFlight:
         if upto >= flight.last:
             del self._by_origin[flight.origin]
             self._by_connection.pop(flight.connection, None)
-        waiting, flight.waiting = flight.waiting, []
-        for sequence, action in waiting:
-            if sequence <= upto:
-                action()
-            else:
-                flight.waiting.append((sequence, action))
+        due = flight.waiting[: bisect_right(flight.waiting, upto, key=itemgetter(0))]
+        del flight.waiting[: len(due)]
+        for _, action in due:
+            action()
 
     def includes(self, publication: ValidPublication) -> bool:
         flight = self._by_origin.get((publication.publisher, publication.instance))
@@ -82,7 +82,8 @@ class InFlight:
         if pending:
             last = pending.pop()
             check_rest = partial(self.when_delivered, pending, action)
-            self._by_origin[last.publisher, last.instance].waiting.append((last.sequence, check_rest))
+            waiting = self._by_origin[last.publisher, last.instance].waiting
+            insort(waiting, (last.sequence, check_rest), key=itemgetter(0))
         else:
             action()
 

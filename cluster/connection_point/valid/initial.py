@@ -39,8 +39,11 @@ from cluster.wire.split import is_split, publications_of, reading_count
 Origin = tuple[str, int]
 """(publisher, instance), where the instance identifies one run of the publisher's program."""
 
-WAIT_MS = 2_000
-"""How long a search waits for publications that are in flight (`in_flight.py`)."""
+WAIT_MS = 3_000
+"""How long a search waits for publications that are in flight (`in_flight.py`).
+
+It exceeds the default `timing.machine_lost_ms`, so that a recovery starts before a lost one counts as delivered.
+"""
 
 
 @dataclass(slots=True)
@@ -53,6 +56,8 @@ class PartialAnswer:
     ended: bool = False
     query: int | None = None
     """The id of the pending request, if any."""
+    waited_ms: int = 0
+    """How long the pages so far have waited for publications in flight."""
 
 
 class Initial:
@@ -70,8 +75,6 @@ class Initial:
         If so, no retained publication is skipped on the assumption that it also arrives live.
         """
         self.parts: dict[int, PartialAnswer] = {}
-        self.waited_ms = 0
-        """How long the pages so far have waited for publications in flight."""
         self._ended = False
         self._live_from: dict[Origin, int] = {}
         self._given: dict[Origin, set[int]] = {}
@@ -97,20 +100,19 @@ class Initial:
             if not part.buffer and not part.ended and part.query is None
         ]
 
-    def wait_after(self, after: Key | None) -> Key | None:
-        """Return the id after which the next page must wait for publications in flight; None if it must not wait.
-
-        Args:
-            after: The id after which the page starts.
-        """
-        if self.waited_ms >= WAIT_MS:
+    def wait_after(self, part: PartialAnswer) -> Key | None:
+        """Return the id after which the next page must wait for publications in flight; None if it must not wait."""
+        if part.waited_ms >= WAIT_MS:
             return None
-        if after is None:
+        if (after := part.after) is None:
             return "", 0, 0
         # `take` skips the rest of a publisher that already arrives live. Waiting for it would keep the search behind a
         # fast publisher for ever.
-        is_live = self._live_from.get(after[:2], after[2] + 1) <= after[2]
-        return (after[0], after[1], 1 << 63) if is_live else after
+        return (after[0], after[1], 1 << 63) if self._arrives_live(after) else after
+
+    def _arrives_live(self, key: Key) -> bool:
+        """Return whether live delivery from this publisher began at or before this sequence, and has had no gap."""
+        return not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]
 
     def queries(self) -> list[int]:
         """Return the ids of the pending requests for pages of retained publications."""
@@ -189,9 +191,7 @@ class Initial:
                     continue
                 if contested:
                     self._newest[first.key] = first.version
-            # Live delivery from this publisher began at or before this sequence, so the subscriber gets the publication
-            # that way.
-            if not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]:
+            if self._arrives_live(key):
                 passed.append(first)
                 continue
             if wanted is not None and not wanted(first):

@@ -104,7 +104,7 @@ class Searches:
         """
         is_ready = False
         for slot, part in () if self._peers.is_silent else initial.due():
-            search, wait_after = None, initial.wait_after(part.after)
+            search, wait_after = None, initial.wait_after(part)
             if slot == self._peers.slot:
                 search = _search(slot, initial.normal_form, part.after, wait_after)
                 if self._direct_looks > 0:
@@ -133,7 +133,7 @@ class Searches:
         asked = self._queries.pop(answer.query, None)
         if asked is not None:
             asker, initial, slot = asked
-            initial.waited_ms += answer.waited_ms
+            initial.parts[slot].waited_ms += answer.waited_ms
             self._take_page(initial, slot, answer.publications, answer.upto, answer.ended, answer.floor)
             self.found.add(asker)
 

@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from cluster.config import Config, Layers
+from cluster.config import Config, Layers, Timing
 from cluster.connection_point.valid.in_flight import InFlight
 from cluster.connection_point.valid.initial import WAIT_MS, Initial
 from cluster.connection_point.valid.searches import Searches
-from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer, Send, ValidPublication
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Send, ValidPublication
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
@@ -59,11 +59,51 @@ def test_a_search_overtakes_a_publisher_that_keeps_more_than_a_page_in_flight():
     assert [one.payload for one in fleet.got(1)] == sent
 
 
-def test_a_search_stops_waiting_once_its_pages_have_waited_long_enough():
-    initial, after = Initial(1, b""), (*ORIGIN, 256)
-    assert initial.wait_after(after) == after
-    initial.waited_ms = WAIT_MS
-    assert initial.wait_after(after) is None
+def searching_after(after):
+    initial = Initial(1, b"")
+    initial.upto = after
+    initial.ask([0, 1])
+    return initial
+
+
+def test_a_search_stops_waiting_for_a_connection_point_whose_pages_have_waited_long_enough():
+    initial = searching_after(after := (*ORIGIN, 256))
+    initial.parts[0].waited_ms = WAIT_MS
+    assert [initial.wait_after(part) for part in initial.parts.values()] == [None, after]
+    initial.ask([0, 1])  # as after a recovery
+    assert initial.wait_after(initial.parts[0]) == after
+
+
+def test_a_search_waits_for_a_live_publisher_only_if_its_results_are_needed():
+    initial = searching_after(after := (*ORIGIN, 256))
+    initial.came_live(ORIGIN, 200)
+    assert initial.wait_after(initial.parts[0]) == (*ORIGIN, 1 << 63)
+    initial.live_has_gaps = True
+    assert initial.wait_after(initial.parts[0]) == after
+
+
+def test_a_lost_machine_is_noticed_before_its_publications_count_as_delivered():
+    assert max(Timing().machine_lost_ms, Timing().role_lost_ms) < WAIT_MS
+
+
+@pytest.mark.parametrize("layer", [MATCHER, EXIT_POINT])
+@conversation
+async def test_values_that_a_crashed_slice_has_lost_arrive_in_order(monkeypatch, layer):
+    async with LocalCluster() as cluster, cluster.connect("wall") as wall, cluster.connect("door") as door:
+        assembly, home = cluster._assembly, Peer(CONNECTION_POINT, 0)
+        with monkeypatch.context() as patch:
+            patch.setattr(Searches, "ask_more", lambda *_: False)  # as for a slow reader
+            subscription = await wall.subscribe("n > 0", initial="valid")
+        with monkeypatch.context() as patch:
+            patch.setattr(assembly, "instruct", lambda peer, instructions: [] if peer.layer == layer else instructions)
+            publishing = [asyncio.ensure_future(door.publish({"n": n}, valid_for=600, key="door")) for n in (1, 2)]
+            await asyncio.sleep(0.1)
+            assembly.roles[home].machine.parts.validity.searches.restart()
+            await asyncio.sleep(0.2)
+            assert not any(one.done() for one in publishing)
+        assembly.crash(Peer(layer, 0))
+        await asyncio.gather(*publishing)
+        assert [n for n, _ in await take(subscription, 2)] == [1, 2]
 
 
 @conversation
