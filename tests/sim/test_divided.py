@@ -12,7 +12,7 @@ KNOWN = {"no-barrier": 15, "no-watermarks": 0, "giver-goes-on": 50, "cut-not-sto
 """For each mutant, the seed that is tried first."""
 
 
-@pytest.mark.parametrize("seed", [slow(seed) for seed in range(len(FAULTS))])
+@pytest.mark.parametrize("seed", range(len(FAULTS)))
 def test_each_key_has_the_results_of_an_undivided_condition(seed):
     assert play(seed).failure is None, f"python -m tests.sim.divided --replay {seed}"
 
