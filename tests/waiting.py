@@ -8,7 +8,7 @@ PATIENCE_S = 30
 async def until(condition):
     async with asyncio.timeout(PATIENCE_S):
         while not condition():
-            await asyncio.sleep(0.005)
+            await asyncio.sleep(0.001)
 
 
 async def take(stream, count):

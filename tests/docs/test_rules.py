@@ -17,8 +17,8 @@ from cluster.config import Config, FoldingSettings, Timing
 from cluster.folding.query import OPTIONS, RULES
 from cluster.testing import LocalCluster
 from tests import manual
-from tests.unit.connection_point.durable.support import until
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 TEXT = manual.page("reference/rules.md")
 EXAMPLES = TEXT.partition("\n## Examples\n")[2].split("\n### ")[1:]

@@ -103,8 +103,3 @@ def doubles(local: LocalCluster) -> int:
     """Return the number of duplicate publications that the exit points have dropped."""
     roles = local._assembly.roles.items()
     return sum(role.machine.gauges()["duplicates"] for peer, role in roles if peer.layer == EXIT_POINT)
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    while not condition():
-        await asyncio.sleep(0.002)

@@ -19,9 +19,10 @@ from cluster.errors import ConnectionLostError
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import decode_client_frame
-from tests.faults.link_support import CUTTING, LASTING, LAYERS, PATIENT, doubles, eventually, reading, way_to
+from tests.faults.link_support import CUTTING, LASTING, LAYERS, PATIENT, doubles, reading, way_to
 from tests.faults.proxy import FaultProxy
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 NERVOUS = Config(layers=LAYERS, timing=Timing(client_heartbeat_ms=50))
 """A configuration with a short heartbeat, which detects half-open connections quickly."""
@@ -81,16 +82,16 @@ def test_what_is_acknowledged_through_a_bad_link_is_delivered_once_and_in_order(
                     before = publisher.reconnections
                     await act(proxy, rng)
                     if name in CUTTING:
-                        await eventually(lambda before=before: publisher.reconnections > before)  # type: ignore[misc]
+                        await until(lambda before=before: publisher.reconnections > before)  # type: ignore[misc]
                     else:
                         mark = len(acknowledged)
-                        await eventually(lambda mark=mark: len(acknowledged) > mark)  # type: ignore[misc]
+                        await until(lambda mark=mark: len(acknowledged) > mark)  # type: ignore[misc]
                     if number % 3 == 2:
                         proxy.heal()
                 proxy.heal()
                 done = True
                 await publishing
-                await eventually(lambda: len(got) >= len(acknowledged))
+                await until(lambda: len(got) >= len(acknowledged))
             assert got == acknowledged, "lost, doubled or out of order"
             assert publisher.unacknowledged == 0
             assert name != "late doubles" or places == (0,) or doubles(local) > 0, "nothing came twice"
@@ -118,9 +119,9 @@ async def test_frames_that_come_again_after_a_reconnect_are_dropped() -> None:
                 count = proxy.replay(3, only=lambda body: isinstance(decode_client_frame(body), frames.Publish))
                 assert count > 0, "there was nothing to say again"
                 proxy.reset()
-                await eventually(lambda before=before: publisher.reconnections > before)  # type: ignore[misc]
+                await until(lambda before=before: publisher.reconnections > before)  # type: ignore[misc]
             await publisher.publish({"n": 200})
-            await eventually(lambda: len(got) >= 201)
+            await until(lambda: len(got) >= 201)
         assert got == list(range(201))
         assert doubles(local) >= 10, "none of the frames arrived again"
         await publisher.close()
@@ -162,7 +163,7 @@ def test_a_slow_or_sliced_link_loses_a_subscriber_nothing(name: str) -> None:
                     await LASTING[name](proxy, rng)
                     await publisher.publish_many({"n": number} for number in range(begin, begin + BURST))
                 proxy.heal()
-                await eventually(lambda: len(got) >= ROUNDS * BURST)
+                await until(lambda: len(got) >= ROUNDS * BURST)
             assert got == list(range(ROUNDS * BURST))
             assert subscriber.reconnections == 0
             await publisher.close()
@@ -206,9 +207,9 @@ def test_a_subscriber_that_reconnects_misses_nothing_from_its_own_next_publicati
             for number in range(1, ROUNDS + 1):
                 before = subscriber.reconnections
                 await CUTTING[name](proxy, rng)
-                await eventually(lambda before=before: subscriber.reconnections > before)  # type: ignore[misc]
+                await until(lambda before=before: subscriber.reconnections > before)  # type: ignore[misc]
                 proxy.heal()
-                await eventually(lambda: subscriber.connected)
+                await until(lambda: subscriber.connected)
                 at = subscriber.reconnections
                 await subscriber.publish({"probe": number})
                 first = next_number + 1  # the previous one may have been in flight
@@ -217,13 +218,13 @@ def test_a_subscriber_that_reconnects_misses_nothing_from_its_own_next_publicati
                 def over(last: int = last, at: int = at) -> bool:
                     return bool(got and got[-1] > last) or subscriber.reconnections > at
 
-                await eventually(over)
+                await until(over)
                 if subscriber.reconnections == at:  # otherwise it was disconnected again
                     required += range(first, last)
             done = True
             await publishing
             await publisher.publish({"n": next_number})
-            await eventually(lambda: got[-1:] == [next_number])
+            await until(lambda: got[-1:] == [next_number])
             assert got == sorted(set(got)), "doubled, or out of order"
             assert set(required) <= set(got), f"missing: {sorted(set(required) - set(got))}"
             assert len(required) >= BURST * 3, "the connections did not last"

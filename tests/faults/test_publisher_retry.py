@@ -11,9 +11,10 @@ import pytest
 from cluster import connect
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.testing import LocalCluster
-from tests.faults.link_support import PATIENT, doubles, eventually, reading, way_to
+from tests.faults.link_support import PATIENT, doubles, reading, way_to
 from tests.faults.proxy import FaultProxy
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 INSTANCE = 2**63 + 5
 KILLS = 6
@@ -43,7 +44,7 @@ async def test_a_killed_publisher_that_goes_on_from_its_acknowledgements_doubles
                     acknowledged = int(line)
                     if kills < KILLS and lives_to < acknowledged < last and process.returncode is None:
                         # Wait until more publications are delivered than the publisher has seen acknowledged.
-                        await eventually(lambda heard=acknowledged: len(got) > heard)  # type: ignore[misc]
+                        await until(lambda heard=acknowledged: len(got) > heard)  # type: ignore[misc]
                         process.kill()
                         kills += 1
                         break
@@ -52,7 +53,7 @@ async def test_a_killed_publisher_that_goes_on_from_its_acknowledgements_doubles
                     async for line in process.stdout:
                         acknowledged = int(line)
                 await process.wait()
-            await eventually(lambda: len(got) >= last)
+            await until(lambda: len(got) >= last)
         assert got == list(range(1, last + 1)), "lost, doubled or out of order"
         assert kills == KILLS
         assert doubles(local) > 0, "nothing was sent again that had arrived"
@@ -86,7 +87,7 @@ async def test_a_life_goes_on_from_any_number_and_an_other_instance_ends_it() ->
         await publisher.publish_many({"n": number} for number in range(50))
         assert (publisher.acknowledged, publisher.unacknowledged) == (1049, 0)
         async with local.connect("publisher", instance=8):
-            await eventually(lambda: publisher.closed)
+            await until(lambda: publisher.closed)
             with pytest.raises(ConnectionLostError) as caught:
                 await publisher.publish({"n": 50})
             assert caught.value.code == "taken_over"

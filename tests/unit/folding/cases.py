@@ -25,7 +25,8 @@ from unittest.mock import patch
 from cluster.config import Config, FoldingSettings, Timing
 from cluster.messages import COORDINATOR_PEER, Died, Tick
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import HOME, QUICK, crash, gauge, until
+from tests.unit.connection_point.durable.support import HOME, QUICK, crash, gauge
+from tests.waiting import until
 
 MODES = ("plain", "durable", "shared")
 MIDNIGHT_S = 1_767_225_600

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from pathlib import Path
 from typing import Any
@@ -61,9 +60,3 @@ def settings(directory: Path, **output: Any) -> Config:
         timing=PATIENT,
         output=OutputSettings(path="output", segment_age_s=0.3, **output),
     )
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(120):
-        while not condition():
-            await asyncio.sleep(0.02)

@@ -21,7 +21,8 @@ from cluster.output.rows import Row, attributes_of
 from cluster.output.tidying import Tidying
 from cluster.output.verify import verify
 from tests.unit.actors.runtime.shells_support import Sockets
-from tests.unit.output.support import settings, until
+from tests.unit.output.support import settings
+from tests.waiting import until
 from tests.written_rows import write_rows
 
 

@@ -38,8 +38,7 @@ from tests.edge_broker import write_users
 from tests.unit.actors.backup.backup_support import login, numbers_until_end
 from tests.unit.commands.cli_support import kittiwake
 from tests.unit.conversation import conversation
-from tests.unit.output.support import until
-from tests.waiting import PATIENCE_S
+from tests.waiting import PATIENCE_S, until
 
 BUSY = """
 data_directory: data

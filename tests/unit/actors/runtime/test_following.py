@@ -13,8 +13,8 @@ from actors.storage.lease import CoordinatorAddress, run_id, write_alive_file
 from cluster.coordinator.machine import Coordinator
 from cluster.messages import COORDINATOR_PEER, STORE_UNAVAILABLE, Tick, WritesWait
 from tests.unit.actors.runtime.shells_support import LOOPBACK, SECRET, sockets
-from tests.unit.connection_point.durable.support import until
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 ELSEWHERE = "127.0.0.2"
 

@@ -21,8 +21,8 @@ from cluster.connection_point.journal import DeadLetter, SaveSession
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Peer, Tick
 from tests.unit.actors.runtime.shells_support import PATIENT, Sockets
 from tests.unit.actors.storage.support import HOME, opened, shown
-from tests.unit.connection_point.durable.support import until
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 LARGE = "x" * 8000
 

@@ -22,9 +22,9 @@ from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, MATCHER, Died, Heartbeat, Peer, Send, Tick
 from tests.unit.actors.runtime.shells_support import LOOPBACK, SECRET, Sockets
 from tests.unit.actors.storage.contract.conftest import configured, proxied, proxy  # noqa: F401
-from tests.unit.connection_point.durable.support import until
 from tests.unit.conversation import conversation
 from tests.verdict import waiting_lines
+from tests.waiting import until
 
 MATCHER_0 = Peer(MATCHER, 0)
 NEVER_MS = 10**9

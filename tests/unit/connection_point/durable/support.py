@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 from cluster.client import Client, Subscription
@@ -55,12 +54,6 @@ def crash(local: LocalCluster, peer: Peer) -> None:
         local._sockets[key].cut()
     local._assembly.crash(peer)
     local._schedule()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait until the condition holds, bounded only by the test's timeout."""
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 async def publish(client: Client, *values: int) -> None:

@@ -25,8 +25,9 @@ from cluster.messages import (
     Peer,
 )
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import LEAVER, OTHER, Tap, crash, durable, gauge, publish, take, until
+from tests.unit.connection_point.durable.support import LEAVER, OTHER, Tap, crash, durable, gauge, publish, take
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 
 @asynccontextmanager

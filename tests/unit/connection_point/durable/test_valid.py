@@ -14,8 +14,9 @@ from cluster.testing import LocalCluster
 from cluster.wire.frames import GIVEN, REDELIVERED
 from cluster.wire.sequences import Ranges
 from tests.properties.durable_support import BIG, Home, chunk
-from tests.unit.connection_point.durable.support import crash, cut, durable, gauge, take, until
+from tests.unit.connection_point.durable.support import crash, cut, durable, gauge, take
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 P = ("p", 3)
 

@@ -13,10 +13,11 @@ from cluster.messages import EXIT_POINT, Acknowledge, FoldsTaken, HandFolds, Pee
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
-from tests.unit.connection_point.durable.support import LEAVER, OTHER, QUICK, Tap, gauge, publish, until
+from tests.unit.connection_point.durable.support import LEAVER, OTHER, QUICK, Tap, gauge, publish
 from tests.unit.connection_point.peer import relayed
 from tests.unit.connection_point.rules.folds_support import KNOWING, edge_with
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 
 @asynccontextmanager

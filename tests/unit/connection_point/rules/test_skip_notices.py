@@ -13,9 +13,10 @@ from cluster.messages import Log
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.unit.actors.runtime.shells_support import sockets
-from tests.unit.connection_point.durable.support import gauge, until
+from tests.unit.connection_point.durable.support import gauge
 from tests.unit.conversation import conversation
 from tests.unit.folding.cases import MIDNIGHT_S, SimulatedCluster
+from tests.waiting import until
 
 RULE = "true then when temp > 8 per k at time"
 GOOD = {"k": "A", "temp": 4, "time": MIDNIGHT_S}

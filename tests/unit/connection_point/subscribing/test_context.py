@@ -12,9 +12,10 @@ from cluster.connection_point.subscribing.context import filters
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
 from tests.unit.client.support import serving
-from tests.unit.connection_point.durable.support import HOME, QUICK, crash, cut, durable, gauge, until
+from tests.unit.connection_point.durable.support import HOME, QUICK, crash, cut, durable, gauge
 from tests.unit.connection_point.subscribing.support import sent_changes
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 AROUND = "near(lat, lon, $lat, $lon, 500)"
 both_sessions = pytest.mark.parametrize("is_durable", [False, True])

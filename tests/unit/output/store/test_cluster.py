@@ -26,8 +26,8 @@ from cluster.wire.content import payload_attributes
 from tests.unit.actors.runtime.shells_support import PATIENT, Sockets
 from tests.unit.actors.storage.contract.conftest import small_disk  # noqa: F401
 from tests.unit.output.store.conftest import commits_delayed
-from tests.unit.output.support import until
 from tests.verdict import waiting_lines
+from tests.waiting import until
 
 
 @contextlib.asynccontextmanager

@@ -16,8 +16,8 @@ from cluster.messages import CONNECTION_POINT
 from tests.unit.actors.runtime.shells_support import Sockets
 from tests.unit.actors.storage.contract.sessions_support import saved
 from tests.unit.actors.storage.support import HOME, shown
-from tests.unit.connection_point.durable.support import until
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 LARGE = random.Random(0).randbytes(20_000).hex()
 AWAY = ["THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL: connection_point 0"]
