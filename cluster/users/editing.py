@@ -22,7 +22,7 @@ from cluster.users.template import OWN_TOPICS
 
 STANDARD_ROLES: Final = """\
 roles:
-  operator: {publish: all, receive: all, define: all}
+  operator: {publish: all, receive: all, define: all, past: all}
   publisher: {publish: all, receive: none}
   subscriber: {publish: none, receive: all}"""
 NEW_FILE: Final = f"""\
