@@ -119,6 +119,7 @@ def chosen_hits(
     `subscription` and `place` (the batch position) have one entry per hit. `run_of`, `sequence_of` and `payloads` map
     batch positions to run indexes, sequences and payloads.
     """
+    # `nearest` is each hit's index in `listed`. A hit that is not found there is an ordinary one, and is kept.
     numbers = sorted(members)
     listed = [members[number] for number in numbers]
     known = np.array(numbers)
@@ -127,7 +128,7 @@ def chosen_hits(
     keyed = partial(_keys_of_hits, listed, runs, run_of, payloads)
     is_part = np.array([one.buckets is not None for one in listed])[nearest]
     shared, of_parts = np.flatnonzero(~kept & ~is_part), np.flatnonzero(~kept & is_part)
-    if len(of_parts):
+    if len(of_parts):  # the parts of a divided condition do not compete
         buckets = np.array([one.buckets or 0 for one in listed], U64)[nearest[of_parts]]
         kept[of_parts] = buckets & keyed(nearest[of_parts], place[of_parts], _bucket) != 0
     if not len(shared):
@@ -137,6 +138,7 @@ def chosen_hits(
     groups: dict[int, int] = {}
     group = np.array([groups.setdefault(one.group, len(groups)) for one in listed])[member]
     name = np.array([one.name for one in listed], U64)[member]
+    # The order of `_choose` as two bits: 2 if the member takes a condition's result, and 1 if it is connected.
     rank = np.array([2 + one.is_connected for one in listed], np.uint8)[member]
     of_results = np.flatnonzero(np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run])
     if len(of_results):
@@ -144,13 +146,15 @@ def chosen_hits(
             if not _takes(listed[member[hit]], _attributes(payload)):
                 rank[hit] -= 2
     sequence = sequence_of[place].astype(U64)
-    if any(one.split for one in runs):
+    if any(one.split for one in runs):  # all readings of a split message draw with its first sequence
         firsts = np.array([one.first_sequence if one.split else 0 for one in runs], U64)[run]
         sequence = np.where(firsts, firsts, sequence)
     draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
     if any(one.per and one.buckets is None for one in listed):
+        # Bit 32 distinguishes a key whose checksum is 0 from a missing key, which keeps its draw.
         hashes = keyed(member, place, lambda key: 0 if key is None else 1 << 32 | crc32(key))
         draw = np.where(hashes, _mixed(hashes & 0xFFFFFFFF), draw)
+    # Each pair of a publication and a group is one contest. The best score among the best rank wins it.
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `_mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = _mixed(draw ^ name)

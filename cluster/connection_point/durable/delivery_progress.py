@@ -146,19 +146,22 @@ class DeliveryProgress:
             return out
         queue = self._queue
         end = min(queue.stored, end)
+        # Every gap in the acknowledgements is stored. At the limit only redeliveries go out, since they close gaps.
         gaps = queue.settled.below(self.sent) >= self._config.unsettled_ranges
         while self.ready and self._used < self.window:
             position = self.ready[0]
             entry = queue.entries.get(position)
-            if entry is None:
+            if entry is None:  # acknowledged or removed since it was queued for sending
                 self.ready.popleft()
                 continue
             new = position > self.sent
+            # Only what is on disk is sent. Stop instead of skipping, to keep the order.
             if position > end or position in queue.unstored or (new and gaps):
                 break
             if self.flight and self._used_bytes >= self._flow.flight_bytes:
                 break
             self.ready.popleft()
+            # The role may have changed since this was queued. Of a split message, some readings may still be allowed.
             if guard is not None and not _admits(guard, entry):
                 if not (part := guard.permitted_part(entry.payload)):
                     withheld.append(entry)
@@ -171,6 +174,7 @@ class DeliveryProgress:
             self.flight[position] = cost
             if new:
                 self.sent = position
+            # A rule's results and publications need different kinds of frame.
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
                 out.append(self._batch(entries))
                 entries, size = [], 0
