@@ -403,8 +403,8 @@ class OutputSettings(Settings, frozen=True):
     retention_age_s: Segments older than this are deleted, so a row may stay a quarter longer. null keeps them.
     After a jump of the system clock, the new time is trusted only after ten minutes.
     retention_bytes: When an exit point's segments exceed this size, the oldest are deleted. null keeps them.
-    budget_bytes: Like `retention_bytes`, but it takes effect only once the rows that a release before 0.5.0 has written
-    have expired, so that an upgrade deletes nothing. The log reports when it is reached.
+    budget_bytes: Like `retention_bytes`, but it takes effect only once the rows of releases without this setting have
+    expired, so that an upgrade deletes nothing. The log reports when it is reached.
     grace_s: How long deleted and merged segments stay on disk, so that running readers can finish.
     endpoint: The address of an S3-compatible server, such as `https://storage.example:8333`. null uses
     `AWS_ENDPOINT_URL`, or else Amazon S3.
