@@ -21,6 +21,8 @@ LINES_SHOWN = 30
 RELEASE_TESTS = "tests/live/test_releases.py"
 START_TESTS = "tests/live/test_ready.py"
 SPARK_TESTS = "tests/spark"
+MACHINE_TESTS = "tests/live/test_machines.py"
+"""These run at a high priority, and would starve a test beside them."""
 
 
 class Simulator(NamedTuple):
@@ -53,6 +55,7 @@ SIMULATORS = (
 
 def run_chunk(command: str) -> bool:
     """Run `python -m COMMAND`, print the command with its result, and return whether it passed."""
+    began = time.monotonic()
     try:
         done = subprocess.run(
             [sys.executable, "-m", *shlex.split(command)],
@@ -65,7 +68,8 @@ def run_chunk(command: str) -> bool:
     except subprocess.TimeoutExpired:
         has_passed, lines = False, [f"not ended within {CHUNK_S} s"]
     shown = "".join(f"    {line}\n" for line in lines[-1 if has_passed else -LINES_SHOWN :])
-    click.echo(f"{'passed' if has_passed else 'FAILED'}: python -m {command}\n{shown}", nl=False)
+    result = f"{'passed' if has_passed else 'FAILED'} in {time.monotonic() - began:.0f} s"
+    click.echo(f"{result}: python -m {command}\n{shown}", nl=False)
     return has_passed
 
 
@@ -95,8 +99,9 @@ def run_releases() -> bool:
 PARTS = {
     "seeds": run_seeds,
     "slow": lambda _: run_pytest(
-        "-m", "slow", *(f"--ignore={one}" for one in (RELEASE_TESTS, START_TESTS, SPARK_TESTS))
+        "-m", "slow", *(f"--ignore={one}" for one in (RELEASE_TESTS, START_TESTS, SPARK_TESTS, MACHINE_TESTS))
     ),
+    "machines": lambda _: run_pytest("-m", "slow", MACHINE_TESTS),
     "spark": lambda _: run_pytest("-m", "slow", SPARK_TESTS),
     "starts": lambda _: run_pytest("-m", "slow", START_TESTS),
     "releases": lambda _: run_releases(),
@@ -107,7 +112,7 @@ PARTS = {
 @click.argument("parts", nargs=-1, type=click.Choice(list(PARTS)))
 @click.option("--first", type=int, default=lambda: random.randrange(10**6, 10**9), help="The first seed; else random.")
 def main(parts: tuple[str, ...], first: int) -> None:
-    """Run the named parts, or all: fresh seeds, the slow tests, Spark, repeated first starts, and earlier releases."""
+    """Run the named parts, or all. docs/internals/testing.md describes them."""
     results = []
     for part in parts or PARTS:
         began = time.monotonic()

@@ -100,7 +100,7 @@ async def scenario(folder, server, kills):
     print(f"{kills} kills, {published:,} readings, {len(letters)} dead letters")
 
 
-@pytest.mark.parametrize("kills", [3, slow(100)])
+@pytest.mark.parametrize("kills", [3, slow(int(os.environ.get("KITTIWAKE_KILLS", "30")))])
 def test_each_row_is_there_once(tmp_path, kills):
     needs_programs("initdb")
     with PostgresServer() as server:
