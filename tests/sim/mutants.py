@@ -128,7 +128,7 @@ def _changed(message: Any, **values: Any) -> Any:
 def acknowledge_on_release(replace: Replace) -> None:
     def settle(self: ExitPoint, key: Any, publisher: Any) -> None:
         while publisher.pending:
-            done = publisher.pending.popleft()
+            done = publisher.pending.pop(0)
             self._settlement._acknowledge(
                 key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out
             )

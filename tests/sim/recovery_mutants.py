@@ -39,7 +39,7 @@ def acknowledged_too_early(replace: Replace) -> None:
 
     def settle(self: ExitPoint, key: Any, publisher: Any) -> None:
         while self._since > 1 and publisher.pending:
-            done = publisher.pending.popleft()
+            done = publisher.pending.pop(0)
             self._settlement._acknowledge(
                 key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out
             )
