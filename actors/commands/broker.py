@@ -199,7 +199,8 @@ def access_warnings(config: Config) -> list[str]:
         if one.ciphers is not None
     ]
     if here and in_container():
-        lines.append(f"{host} is unreachable from outside this container; to open it, see kittiwake tls new HOST")
+        step = "see kittiwake tls new HOST" if config.client_port.tls is None else "set client_port.host"
+        lines.append(f"{host} is unreachable from outside this container; to open it, {step}")
     return lines
 
 

@@ -28,7 +28,7 @@ MADE = {
 
 SERVICE = """\
 # Starts Kittiwake at boot, and restarts it if it fails. To install it as a user service:
-#   kittiwake config show service > ~/.config/systemd/user/kittiwake.service
+#   kittiwake config show {name} --config FILE > ~/.config/systemd/user/kittiwake.service
 #   systemctl --user enable --now kittiwake
 #   loginctl enable-linger            # keep it running after you log out
 # As a system service: /etc/systemd/system/kittiwake.service, with User=NAME below [Service],
@@ -134,7 +134,7 @@ def show(name: str, config_path: str | None) -> None:
         # Unlike a signal, the command lets `systemctl reload` wait for the result and report an invalid file.
         reload = "/bin/kill -HUP $MAINPID" if path is None else _unit_command("reload", path)
         start = _unit_command("up" if name == "service" else "edge", path)
-        click.echo(SERVICE.format(command=start, reload=reload), nl=False)
+        click.echo(SERVICE.format(name=name, command=start, reload=reload), nl=False)
         return
     if config_path is not None:
         raise click.UsageError("--config applies only to `service` and `edge-service`")

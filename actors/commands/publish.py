@@ -172,7 +172,7 @@ def _refused(counts: LineCounts, error: RejectedError) -> None:
         counts.refused_here += 1
         click.echo(f"{counts.unit} {counts.line}: {error}", err=True)
     else:
-        click.echo(f"before {counts.unit} {counts.line + 1}: {error}", err=True)
+        click.echo(f"{counts.unit} {counts.line} or an earlier one: {error}", err=True)
 
 
 async def _once(lines: list[tuple[int, bytes]]) -> AsyncIterator[list[tuple[int, bytes]]]:

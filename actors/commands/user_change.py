@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -151,7 +152,7 @@ async def _change_file(config: Config, edit: Edit, secret: str | None) -> None:
 def _show(secret: str | None) -> None:
     if secret is not None:
         what = "the secrets, which are" if "\n" in secret else "the secret, which is"
-        click.echo(f"{what} not shown again:", err=True)
+        click.echo(f"{what} not shown again{':' if sys.stdout.isatty() else ', went to standard output'}", err=True)
         click.echo(secret)
 
 

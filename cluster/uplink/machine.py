@@ -535,7 +535,7 @@ class Uplink:
             self._disk_error and f"the outbox cannot be written, so publishers wait: {self._disk_error}",
             self._blocked,
             "there are no valid privacy rules, so nothing leaves" if self._privacy is None else "",
-            source.problem if source.is_open else f"the source of the readings is not connected: {source.trouble}",
+            source.problem if source.is_open else f"not connected to the broker that it reads from: {source.trouble}",
             destination.problem,
         ]
         return UplinkStatus(
