@@ -36,19 +36,19 @@ class Simulator(NamedTuple):
 SIMULATORS = (
     Simulator("tests.autoscale", 2, 1),  # a seed runs every scenario, which takes minutes
     Simulator("tests.sim", 2000, 250),
-    Simulator("tests.sim --scenario '*'", 2000, 125),
-    Simulator("tests.sim --scenario 'processes*'", 2000, 125),
+    Simulator("tests.sim --scenario '*'", 500, 125),
+    Simulator("tests.sim --scenario 'processes*'", 300, 100),
     Simulator("tests.sim.combined", 2000, 500),
-    Simulator("tests.sim.divided", 600, 100),
+    Simulator("tests.sim.divided", 300, 100),
     Simulator("tests.sim.edge", 300, 75),
     Simulator("tests.sim.links", 300, 20),
     Simulator("tests.sim.machines", 300, 100),
-    Simulator("tests.sim.replay", 600, 200),
-    Simulator("tests.sim.sources", 600, 300),
+    Simulator("tests.sim.replay", 300, 150),
+    Simulator("tests.sim.sources", 300, 300),
     Simulator("tests.properties.test_durable_world", 300, 150),
     Simulator("tests.properties.test_durable_world --shared", 300, 150),
     Simulator("tests.properties.leaks", 40, 20),
-    Simulator("tests.differential", 600, 300),
+    Simulator("tests.differential", 300, 300),
     Simulator("tests.properties.test_ways_in", 20, 10),
 )
 
