@@ -8,7 +8,7 @@ from tests.selection import slow
 from tests.sim.divided.mutants import MUTANTS
 from tests.sim.divided.scenario import FAULTS, play
 
-KNOWN = {"no-barrier": 15, "no-watermarks": 0, "giver-goes-on": 50, "cut-not-stored": 6}
+KNOWN = {"no-barrier": 15, "no-watermarks": 0, "giver-goes-on": 50, "cut-not-stored": 6, "narrows-early": 226}
 """For each mutant, the seed that is tried first."""
 
 

@@ -148,6 +148,8 @@ class FoldedSubscription(Generic[SessionT]):
     """Whether the rule is a part of a divided condition."""
     is_dividing: bool = False
     """Whether some of a condition's keys are on their way to a new part."""
+    unsaved_cut: int = 0
+    """The buckets that a division has given away, until that is on disk. Their readings are still routed here."""
     seen: set[Key] | None = None
     """The keys of a condition's readings, while they are counted to decide on a division."""
 

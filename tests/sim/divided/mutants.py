@@ -39,4 +39,17 @@ def cut_not_stored():
     return patch.object(Divisions, "_save", lambda *_: None)
 
 
-MUTANTS = {one.__name__.replace("_", "-"): one for one in (no_barrier, no_watermarks, giver_goes_on, cut_not_stored)}
+def narrows_early():
+    """The exit points stop sending the giver its former keys before the cut is on disk."""
+
+    def narrow(self, division):
+        division.folded.unsaved_cut = 0
+        self._changes.update_member(division.folded.session, division.folded.number)
+
+    return _after(Divisions, "_cut", narrow)
+
+
+MUTANTS = {
+    one.__name__.replace("_", "-"): one
+    for one in (no_barrier, no_watermarks, giver_goes_on, cut_not_stored, narrows_early)
+}

@@ -28,6 +28,7 @@ START_S = 1_500_000_000 // 3600 * 3600 + 600
 END_S = START_S + 10**7
 """Event times are between these two, and long before the simulated clock."""
 KEYS = 16
+SLOW_DISK_S = 0.3
 SILENT_S = 6
 ON_THE_CLOCK = f"when x > 4 lasting 1s silent {SILENT_S}s per k"
 """Its timers depend on when readings arrive and on outages, which differ between the twins after a crash."""
@@ -54,7 +55,7 @@ FAULTS = (
 
 
 class StallingNetwork(Network):
-    """A network in which a lane to or from an exit point may stand still, while control messages overtake it."""
+    """A network in which a disk, or a lane to or from an exit point, may stand still while other messages pass."""
 
     def __init__(self, config, rng):
         self._stalled = {}
@@ -67,6 +68,9 @@ class StallingNetwork(Network):
         if lanes and self._stalled.get(lane := self.rng.choice(lanes), 0) < now - 0.2:
             self._stalled[lane] = now + self.rng.choice((0.1, 0.6))
 
+    def stall_disk(self, peer):
+        self._stalled[peer] = self.loop.time() + SLOW_DISK_S
+
     def _pump(self):
         lanes, now = self.assembly.lanes, self.loop.time()
         self._is_due = False
@@ -76,10 +80,10 @@ class StallingNetwork(Network):
                 self.assembly.deliver(*self.rng.choice(moving))
             elif self.assembly.touched:
                 self.assembly.drain(self.rng.choice(sorted(self.assembly.touched)))
-            elif unsynced := self.assembly.unsynced():
+            elif unsynced := [peer for peer in self.assembly.unsynced() if self._stalled.get(peer, 0) <= now]:
                 self.assembly.sync(self.rng.choice(unsynced), 1)
             elif not moving:
-                return  # the next tick resumes the stalled lanes
+                return  # the next tick resumes what is stalled
         self.wake(0.01)
 
 
@@ -219,6 +223,9 @@ class Run:
                 if STAGES.index(division.stage) >= stage:
                     self.note(f"a division at {giver} is {division.stage}")
                     taker = giver._replace(slot=division.cut.receiver)
+                    if rng.random() < 0.5:  # the others go on, and rely on what a crash may still undo
+                        self.network.stall_disk(rng.choice((giver, giver, taker)))
+                        await asyncio.sleep(rng.uniform(0, SLOW_DISK_S))
                     victims = rng.choice(((giver,), (giver,), (taker,), (giver, taker), (), "coordinator", "shrink"))
                     if victims == "shrink":
                         return self._resize("connection_points", rng.choice((1, len(parts) - 1)))

@@ -25,6 +25,7 @@ from cluster.testing import LocalCluster, local_cluster
 from tests.unit.conditions.helpers import COUNT, HIGH, gauge, rest, take, valid
 from tests.unit.conversation import conversation
 from tests.unit.folding.replay import SECOND, arrival_of
+from tests.waiting import until
 
 STATIONS = range(40)
 
@@ -116,6 +117,28 @@ async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(mon
         for station in STATIONS:
             own = [one.attributes.get("n") for one in found if one.per == station]
             assert own == [1, 2, 3, 4, 5] + [None] * (station == 1)
+
+
+@conversation
+async def test_the_giver_receives_its_former_keys_until_the_cut_is_on_disk(monkeypatch):
+    is_stored, waiting = Divisions._is_stored, []
+    monkeypatch.setattr(Divisions, "_is_stored", lambda *arguments: waiting.append(arguments))
+    async with cluster_of(2) as cluster, cluster.connect() as client:
+        await client.define("count", COUNT)
+        counts = await client.subscribe("condition == 'count'")
+
+        async def receptions():
+            before = gauge(cluster, "folded")
+            await client.publish_many({"station": one, "x": 1} for one in STATIONS)
+            await rest(counts)
+            return gauge(cluster, "folded") - before
+
+        await receptions()
+        await until(lambda: waiting)
+        assert await receptions() == len(STATIONS), "a crash would undo the cut"
+        is_stored(*waiting[0])
+        await divided(cluster, client, "count", 2)
+        assert await receptions() == len(STATIONS), "each reading goes to one part"
 
 
 @conversation

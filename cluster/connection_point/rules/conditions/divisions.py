@@ -10,7 +10,8 @@ these stages:
     flushed    It has ended, so the receiver has every reading that is not here yet.
     cut        One disk write removes the keys from the rule, narrows the giver's buckets, and stores the keys' state
                with the publishers' watermarks. The receiver skips the buffered readings up to those watermarks.
-    handing    That is on disk, and is offered to the receiver until it is taken.
+    handing    That is on disk, and is offered to the receiver until it is taken. Only now do the exit points learn
+               of the giver's narrower buckets.
     taken      The coordinator is asked to list the new part. The giver deletes its copy once the part is listed.
 
 Before the cut, a recovery or a departure cancels the division, and the coordinator proposes it again. A new attempt
@@ -303,7 +304,8 @@ class Divisions:
         )
         policy = part_policy(buckets_of(session) & ~part.buckets)
         durable.save_subscription(number, durable.subscriptions[number]._replace(policy=policy))
-        self._changes.update_member(session, number)
+        # A crash before the write undoes the cut and discards the receiver's buffer, so the giver needs every reading.
+        folded.unsaved_cut = part.buckets
         self._save(division)
         self._journal.then(partial(self._is_stored, division))
 
@@ -312,8 +314,12 @@ class Divisions:
         self._journal.write(SaveFold(folded.session.as_durable.number, folded.number, [], [record]))
 
     def _is_stored(self, division: _Division) -> None:
-        division.stage = "handing"
-        if division.offer == "accepted" and self.underway.get(division.folded.session.client_id) is division:
+        folded = division.folded
+        division.stage, folded.unsaved_cut = "handing", 0
+        if self.underway.get(folded.session.client_id) is not division or folded.fold is None:
+            return
+        self._changes.update_member(folded.session, folded.number)
+        if division.offer == "accepted":
             self._hand(division)
 
     # The receiver and the coordinator ---------------------------------------------------------------------------------
