@@ -1,5 +1,7 @@
 """`.ci/release` covers every simulator, prints its seeds, and fails if any of them fails."""
 
+import re
+
 from click.testing import CliRunner
 
 from tests import release
@@ -18,6 +20,7 @@ def test_a_failing_range_is_printed_and_fails_the_run_without_stopping_it(monkey
     monkeypatch.setattr(release, "SIMULATORS", [release.Simulator("fake", 5, 2)])
     result = CliRunner().invoke(release.main, ["seeds", "--first", "7"])
     assert result.exit_code == 1
-    assert "FAILED: python -m fake --first 7 --seeds 2\n    ran --first 7 --seeds 2\n" in result.output
-    assert "passed: python -m fake --first 11 --seeds 1\n" in result.output
+    output = re.sub(r" in \d+ s:", ":", result.output)
+    assert "FAILED: python -m fake --first 7 --seeds 2\n    ran --first 7 --seeds 2\n" in output
+    assert "passed: python -m fake --first 11 --seeds 1\n" in output
     assert CliRunner().invoke(release.main, ["seeds", "--first", "8"]).exit_code == 0

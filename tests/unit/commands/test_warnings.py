@@ -106,14 +106,15 @@ async def test_both_sides_name_a_wrong_port(tmp_path, caplog):
         with contextlib.closing(writer):
             writer.write(b"\x10\x0c\x00\x04MQTT\x04\x02\x00\x3c\x00\x00")
             await until(lambda: "wrong port: the client speaks MQTT" in caplog.text)
-        with pytest.raises(KittiwakeError, match="wrong port"):
-            async with connect(f"kittiwake://{broker.mqtt_addresses[0]}", connect_timeout_s=0.3):
-                pass
-        await until(lambda: "wrong port? This one is for MQTT" in caplog.text)
         _, writer = await asyncio.open_connection("127.0.0.1", int(broker.url.rpartition(":")[2]))
         with contextlib.closing(writer):
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
             await until(lambda: "wrong port: the client speaks HTTP" in caplog.text)
+        # This comes last, because the SDK's retries may use up the log lines of this address.
+        with pytest.raises(KittiwakeError, match="wrong port"):
+            async with connect(f"kittiwake://{broker.mqtt_addresses[0]}", connect_timeout_s=0.3):
+                pass
+        await until(lambda: "wrong port? This one is for MQTT" in caplog.text)
 
 
 @conversation
