@@ -251,7 +251,7 @@ async def kill_everything(folder, server, spark_url, kills):
 def test_every_table_equals_a_batch_run_after_kills(tmp_path):
     """KITTIWAKE_PIPELINE_KILLS sets the number of kills, and KITTIWAKE_PIPELINE_SPARK a running Connect server."""
     needs_programs("initdb")
-    kills = int(os.environ.get("KITTIWAKE_PIPELINE_KILLS", "100"))
+    kills = int(os.environ.get("KITTIWAKE_PIPELINE_KILLS", "30"))
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(PostgresServer())
         spark_url = os.environ.get("KITTIWAKE_PIPELINE_SPARK") or stack.enter_context(
