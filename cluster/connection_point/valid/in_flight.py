@@ -81,7 +81,7 @@ class InFlight:
         pending = list(filter(self.includes, publications))
         if pending:
             last = pending.pop()
-            check_rest = partial(self.when_delivered, pending, action)
+            check_rest: Callable[[], None] = partial(self.when_delivered, pending, action)
             waiting = self._by_origin[last.publisher, last.instance].waiting
             insort(waiting, (last.sequence, check_rest), key=itemgetter(0))
         else:
