@@ -83,7 +83,7 @@ class StallingNetwork(Network):
             elif unsynced := [peer for peer in self.assembly.unsynced() if self._stalled.get(peer, 0) <= now]:
                 self.assembly.sync(self.rng.choice(unsynced), 1)
             elif not moving:
-                return  # the next tick resumes what is stalled
+                return  # the next tick resumes the stalled lanes and disks
         self.wake(0.01)
 
 
@@ -223,7 +223,7 @@ class Run:
                 if STAGES.index(division.stage) >= stage:
                     self.note(f"a division at {giver} is {division.stage}")
                     taker = giver._replace(slot=division.cut.receiver)
-                    if rng.random() < 0.5:  # the others go on, and rely on what a crash may still undo
+                    if rng.random() < 0.5:  # delay one process's writes, so that a crash can lose them
                         self.network.stall_disk(rng.choice((giver, giver, taker)))
                         await asyncio.sleep(rng.uniform(0, SLOW_DISK_S))
                     victims = rng.choice(((giver,), (giver,), (taker,), (giver, taker), (), "coordinator", "shrink"))

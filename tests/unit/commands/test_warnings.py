@@ -110,7 +110,7 @@ async def test_both_sides_name_a_wrong_port(tmp_path, caplog):
         with contextlib.closing(writer):
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
             await until(lambda: "wrong port: the client speaks HTTP" in caplog.text)
-        # This comes last, because the SDK's retries may use up the log lines of this address.
+        # The SDK connects last, because its retries can reach the log's rate limit for this address.
         with pytest.raises(KittiwakeError, match="wrong port"):
             async with connect(f"kittiwake://{broker.mqtt_addresses[0]}", connect_timeout_s=0.3):
                 pass

@@ -10,8 +10,8 @@ these stages:
     flushed    It has ended, so the receiver has every reading that is not here yet.
     cut        One disk write removes the keys from the rule, narrows the giver's buckets, and stores the keys' state
                with the publishers' watermarks. The receiver skips the buffered readings up to those watermarks.
-    handing    That is on disk, and is offered to the receiver until it is taken. Only now do the exit points learn
-               of the giver's narrower buckets.
+    handing    That write is on disk. The giver tells the exit points to stop sending it the moved keys' readings, and
+               offers the keys' state to the receiver until the receiver has stored it.
     taken      The coordinator is asked to list the new part. The giver deletes its copy once the part is listed.
 
 Before the cut, a recovery or a departure cancels the division, and the coordinator proposes it again. A new attempt
@@ -304,7 +304,8 @@ class Divisions:
         )
         policy = part_policy(buckets_of(session) & ~part.buckets)
         durable.save_subscription(number, durable.subscriptions[number]._replace(policy=policy))
-        # A crash before the write undoes the cut and discards the receiver's buffer, so the giver needs every reading.
+        # Keep receiving the moved keys' readings until this write is on disk. If this process crashes before then, it
+        # restarts with all its keys, and the other connection point discards the readings that it has buffered.
         folded.unsaved_cut = part.buckets
         self._save(division)
         self._journal.then(partial(self._is_stored, division))
