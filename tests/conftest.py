@@ -16,16 +16,18 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
 from actors.launch import prepare_environment
+from actors.logs import stop_logging
 from bench.common import environment
 from bench.common.servers import PostgresServer, s3_server
-from tests.outside import needs_programs
+from tests.support.outside import needs_programs
 
-pytest_plugins = ["tests.selection"]
+pytest_plugins = ["tests.support.selection"]
 
 # pytest explains failed assertions only in test modules and in the modules that are registered here.
 _ROOT = Path(__file__).parents[1]
+_HELPERS = (*_ROOT.glob("tests/**/*support.py"), *_ROOT.glob("tests/support/**/[a-z]*.py"))
 pytest.register_assert_rewrite(
-    *(".".join(path.relative_to(_ROOT).with_suffix("").parts) for path in _ROOT.glob("tests/**/*support.py"))
+    *{".".join(path.relative_to(_ROOT).with_suffix("").parts) for path in _HELPERS} - set(sys.modules)
 )
 
 prepare_environment()  # before any test module imports Ray
@@ -66,7 +68,7 @@ def store_url(postgres_server, request):
     """
     url = postgres_server.new_database()
     before = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
-    is_quick = request.node.nodeid.startswith("tests/unit/") and not request.node.get_closest_marker("slow")
+    is_quick = request.node.nodeid.startswith("tests/integration/") and not request.node.get_closest_marker("slow")
     signal.setitimer(signal.ITIMER_REAL, 200 if is_quick else 3600, 5)
     yield url
     signal.setitimer(signal.ITIMER_REAL, 0)
@@ -125,3 +127,10 @@ class FileScheduling(LoadScopeScheduling):
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileScheduling:
     config.option.loadscopereorder = False
     return FileScheduling(config, log)
+
+
+@pytest.fixture(autouse=True)
+def _own_log_handler():
+    """Remove the log handler that an actor has installed, whose pending summaries would appear in a later test."""
+    yield
+    stop_logging()

@@ -22,7 +22,7 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "cluster"
-TESTS = ("tests/unit", "tests/properties", "tests/sim", "tests/transcripts", "tests/faults")
+TESTS = ("tests/unit", "tests/integration", "tests/properties", "tests/sim", "tests/transcripts", "tests/faults")
 COMPILED = ("compiled", "njit", "jit", "intrinsic", "overload")
 """Decorators whose functions do not run as Python."""
 

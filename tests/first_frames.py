@@ -37,7 +37,7 @@ from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.secrets import StoredSecret, stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import decode_server_frame
-from tests.unit.edge import NOW_US, Edge
+from tests.support.cluster.connection_point import NOW_US, Edge
 
 SECRET = "aaqeayeaudaocajbifqydiob4ibceqt"
 DOCUMENT = UsersDocument(

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import click
 
-from tests.outside import RELEASED, RELEASES
+from tests.support.outside import RELEASED, RELEASES
 
 PROCESSES = 2
 CHUNK_S = 1200

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.manual import ROOT, page
+from tests.support.manual import ROOT, page
 
 MAPPED = (
     "connection_point/delivery/queue",

@@ -5,7 +5,7 @@ import re
 from click.testing import CliRunner
 
 from tests import release
-from tests.manual import ROOT
+from tests.support.manual import ROOT
 
 
 def test_every_simulator_with_seeds_is_listed():

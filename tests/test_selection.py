@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.selection import FILTERED, SLOW
+from tests.support.selection import FILTERED, SLOW
 
 SAMPLE = """
 import pytest
-from tests.selection import seeds
+from tests.support.selection import seeds
 
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_seeded(seed): pass
@@ -36,7 +36,7 @@ def test_the_summary_precedes_the_closing_line(tmp_path, arguments, summary, pas
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     variables = {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "tests.selection", *arguments],
+        [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.selection", *arguments],
         cwd=tmp_path,
         env=os.environ | variables | {"PYTEST_ADDOPTS": ""},
         capture_output=True,

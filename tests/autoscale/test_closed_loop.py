@@ -17,7 +17,7 @@ from tests.autoscale.__main__ import main
 from tests.autoscale.cluster import Cluster
 from tests.autoscale.run import START, play
 from tests.autoscale.scenarios import SCENARIOS
-from tests.selection import seeds, slow
+from tests.support.selection import seeds, slow
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 COARSE_S = 60.0

@@ -18,7 +18,7 @@ from autoscaler.policy_file import load_policy
 from autoscaler.simulation.replay import Fit, fit, recorded, replay
 from tests.autoscale.run import play
 from tests.autoscale.scenarios import SCENARIOS
-from tests.selection import slow
+from tests.support.selection import slow
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 INTERVAL_S = 5.0

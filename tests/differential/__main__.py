@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import sys
 
-from tests.differential.mosquitto import mosquitto
 from tests.differential.sequences import SETTINGS, compare
+from tests.support.mqtt.mosquitto import mosquitto
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--seeds", type=int, default=100)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from cluster.mqtt.packets import PubackPacket, PublishPacket, TopicRequest
-from tests.differential.mosquitto import NEEDED, mosquitto
-from tests.unit.mqtt.device import Device
-from tests.unit.mqtt.support import in_cluster
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.mosquitto import NEEDED, mosquitto
+from tests.support.mqtt.steps import in_cluster
 
 
 async def publish(device, topic, retain=False):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.differential.mosquitto import NEEDED, mosquitto
 from tests.differential.sequences import SETTINGS, compare
+from tests.support.mqtt.mosquitto import NEEDED, mosquitto
 
 
 @NEEDED

@@ -34,9 +34,9 @@ from cluster.users.directory import Hook
 from cluster.users.document import Certificates, Role, User
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
-from tests import manual
 from tests.docs.docstrings import definition, described, markdown, own_bases, table
 from tests.docs.pages import Topic, contents, split
+from tests.support import manual
 
 BEGIN = "<!-- generated:begin -->\n"
 NOTICE = "<!-- Written by `python -m tests.docs.generate`. To change this part, edit the source. -->"

@@ -17,11 +17,11 @@ from cluster.admin import Admin
 from cluster.config import Config, config_from
 from cluster.mqtt.packets import PublishPacket
 from cluster.testing import LocalCluster
-from tests import manual
-from tests.unit.conditions.helpers import HIGH
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.device import Device
-from tests.unit.mqtt.support import in_cluster
+from tests.support import manual
+from tests.support.conversation import conversation
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
+from tests.support.rules.conditions import HIGH
 
 MANUAL = manual.page("reference/conditions.md")
 

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from actors.cli import main
 from cluster.uplink.status import EXPLANATIONS
-from tests.manual import blocks, code, page, table
+from tests.support.manual import blocks, code, page, table
 
 PRIVACY, HOW_TO = page("reference/privacy.md"), page("how-to/raspberry-pi-gateway.md")
 

@@ -8,7 +8,7 @@ import pytest
 
 from cluster import FilterError, parse
 from cluster.language import Filter, as_filter, normal_matches
-from tests.manual import code, page, table
+from tests.support.manual import code, page, table
 
 TEXT = page("reference/filters.md")
 RESULTS = {"true": True, "false": False, "unknown": None}

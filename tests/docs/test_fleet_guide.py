@@ -13,8 +13,8 @@ import aiomqtt
 
 from cluster.client import connect
 from cluster.config import load_config
-from tests import manual
-from tests.edge_broker import edge_broker
+from tests.support import manual
+from tests.support.brokers.edge import edge_broker
 
 
 def test_each_customer_gets_the_readings_and_alarms_of_its_own_trucks(tmp_path):

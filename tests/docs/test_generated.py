@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from tests import manual
 from tests.docs.docstrings import markdown
 from tests.docs.generate import HEADLINE_PAGES, PAGES, TOPICS, current, topic_files, with_headlines
 from tests.docs.pages import Topic, contents, split
+from tests.support import manual
 
 PAGE_BYTES = 16 * 1024
 

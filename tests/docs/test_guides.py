@@ -15,8 +15,8 @@ from cluster.config import config_from
 from cluster.errors import RejectedError
 from cluster.testing import LocalCluster
 from tests.docs.links_support import PAGES
-from tests.manual import ROOT, blocks, page
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.manual import ROOT, blocks, page
 
 COMMANDS = sorted(
     {

@@ -21,8 +21,8 @@ from autoscaler.nodes import Fleet, FleetNode, NodePlanner
 from autoscaler.policy_file import load_policy
 from cluster.config import load_config
 from cluster.coordinator.machine import Coordinator
-from tests.manual import ROOT, page
-from tests.unit.autoscaling import seen
+from tests.support.autoscaling import seen
+from tests.support.manual import ROOT, page
 
 FOLDER = ROOT / "configs" / "kubernetes"
 CONTAINERFILE = ROOT / "configs" / "Containerfile"

@@ -10,7 +10,7 @@ from actors.commands.settings import sections
 from tests.docs.generate import TOPICS
 from tests.docs.links_support import PAGES
 from tests.docs.pages import anchor
-from tests.manual import DOCS, ROOT, blocks, page
+from tests.support.manual import DOCS, ROOT, blocks, page
 
 PRODUCT = ("actors", "autoscaler", "cluster")
 FOLDERS = (*PRODUCT, "bench", "configs", "tests", ".ci")

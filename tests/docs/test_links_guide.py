@@ -6,7 +6,7 @@ from actors.edge.privacy_file import PrivacyFile
 from autoscaler.policy_file import policy_of
 from cluster.users.editing import NEW_FILE
 from tests.autoscale.burst import POLICY
-from tests.manual import blocks, page
+from tests.support.manual import blocks, page
 
 
 def test_the_role_is_the_supplied_one_and_the_rules_are_valid(tmp_path):

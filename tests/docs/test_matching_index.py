@@ -17,8 +17,8 @@ from cluster.index.kernel.structures import (
     KEY_ACCESS,
 )
 from cluster.language import parse
-from tests import manual
-from tests.manual import code
+from tests.support import manual
+from tests.support.manual import code
 
 CLIENTS = {1: 7, 2: 7, 3: 8, 4: 8, 5: 9}
 

@@ -11,7 +11,7 @@ from cluster.config import config_from
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.mqtt.payloads import PayloadReader
 from cluster.readings.devices import with_devices
-from tests import manual
+from tests.support import manual
 
 
 def test_payloads_have_these_attributes() -> None:

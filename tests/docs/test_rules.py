@@ -16,9 +16,9 @@ from actors.cli import main
 from cluster.config import Config, FoldingSettings, Timing
 from cluster.folding.query import OPTIONS, RULES
 from cluster.testing import LocalCluster
-from tests import manual
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support import manual
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 TEXT = manual.page("reference/rules.md")
 EXAMPLES = TEXT.partition("\n## Examples\n")[2].split("\n### ")[1:]

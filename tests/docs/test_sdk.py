@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from cluster.testing import LocalCluster
-from tests import manual
-from tests.unit.conversation import conversation
+from tests.support import manual
+from tests.support.conversation import conversation
 
 
 def example(phrase: str) -> str:

@@ -11,7 +11,7 @@ from actors.storage.users_file import UsersFile
 from cluster.config import load_config
 from cluster.users.document import read_users
 from cluster.users.permission import Permission
-from tests import manual
+from tests.support import manual
 
 
 def test_the_steps_lead_to_a_broker_that_may_start(tmp_path: Path) -> None:

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from cluster.users.document import users_from
-from tests.manual import blocks, marked
-from tests.unit.users.tokens_support import keys, public
+from tests.support.manual import blocks, marked
+from tests.support.users.tokens import keys, public
 
 
 def test_the_example_with_roles_is_valid():

@@ -27,7 +27,7 @@ from cluster import Client, connect
 from cluster.client.address import parse_url, tcp_connector
 from cluster.errors import KittiwakeError
 from tests.faults.link_support import CUTTING, LASTING
-from tests.faults.proxy import FaultProxy
+from tests.support.fault_proxy import FaultProxy
 
 PROXIES = 4
 SUBSCRIBERS = 4

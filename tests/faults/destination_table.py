@@ -12,7 +12,7 @@ from typing import NamedTuple
 from unittest import mock
 
 from cluster import health
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import deadline
 
 OUTAGES = ("down", "hanging", "overflowing")
 """The faults that last until the test heals them. "overflowing" is "down" with too small a queue (`queue_limit`)."""
@@ -77,7 +77,7 @@ async def check_cell(open_row, fault):
     script = Script(fault)
 
     async def until(condition):
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while not condition():
                 await asyncio.sleep(0.02)
 

@@ -11,7 +11,7 @@ from cluster.client.address import Connector
 from cluster.config import Config, Layers
 from cluster.messages import EXIT_POINT
 from cluster.testing import LocalCluster
-from tests.faults.proxy import FaultProxy
+from tests.support.fault_proxy import FaultProxy
 
 LAYERS = Layers(connection_points=2, access_points=2, matchers=2, exit_points=2)
 PATIENT = Config(layers=LAYERS)

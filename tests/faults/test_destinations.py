@@ -19,11 +19,11 @@ from actors.ngsi import queue
 from actors.sinks import kafka, postgres
 from actors.sinks.consumer import Consumer
 from cluster.health import sink_flow
-from tests.edge_broker import edge_broker
 from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, GUILTY, Row, check_cell
-from tests.ngsi.serving import ngsi_api
-from tests.unit.actors.sinks.harness import FAST_RETRY_S, Receiver, letters, publish, query, running
-from tests.unit.actors.sinks.kafka_stand_in import producer_class
+from tests.support.brokers.edge import edge_broker
+from tests.support.kafka_stand_in import producer_class
+from tests.support.sinks import FAST_RETRY_S, Receiver, letters, publish, query, running
+from tests.support.web.ngsi import ngsi_api
 
 TIMEOUT_S, SLOW_S = 0.5, 0.01
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")

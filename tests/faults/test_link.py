@@ -20,9 +20,9 @@ from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import decode_client_frame
 from tests.faults.link_support import CUTTING, LASTING, LAYERS, PATIENT, doubles, reading, way_to
-from tests.faults.proxy import FaultProxy
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.conversation import conversation
+from tests.support.fault_proxy import FaultProxy
+from tests.support.waiting import until
 
 NERVOUS = Config(layers=LAYERS, timing=Timing(client_heartbeat_ms=50))
 """A configuration with a short heartbeat, which detects half-open connections quickly."""

@@ -9,8 +9,8 @@ import struct
 from collections.abc import AsyncIterator
 
 from cluster.client.address import tcp_connector
-from tests.faults.proxy import FaultProxy
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.fault_proxy import FaultProxy
 
 
 def frame(body: bytes) -> bytes:

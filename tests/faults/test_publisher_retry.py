@@ -12,9 +12,9 @@ from cluster import connect
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.testing import LocalCluster
 from tests.faults.link_support import PATIENT, doubles, reading, way_to
-from tests.faults.proxy import FaultProxy
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.conversation import conversation
+from tests.support.fault_proxy import FaultProxy
+from tests.support.waiting import until
 
 INSTANCE = 2**63 + 5
 KILLS = 6

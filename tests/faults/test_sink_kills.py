@@ -20,10 +20,10 @@ from bench.common.servers import PostgresServer
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.wire.dead_letters import pending_letters
-from tests.outside import needs_programs
-from tests.selection import slow
+from tests.support.outside import needs_programs
+from tests.support.selection import slow
+from tests.support.waiting import deadline
 
-PATIENCE_S = 120
 BATCH = 50
 """Readings per batch. The first of every 20th batch does not fit the table."""
 
@@ -41,7 +41,7 @@ async def rows(url, statement):
 
 
 async def wait_for_row(url, n):
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while not await rows(url, f"SELECT max(n) FROM r HAVING max(n) >= {n}"):
             await asyncio.sleep(0.03)
 

@@ -29,9 +29,9 @@ from cluster.uplink.source import SubscribingSource
 from cluster.uplink.store import decode_entry
 from cluster.wire import columns, frames
 from cluster.wire.codec import FrameReader, decode_client_frame, encode_frame
-from tests.edge_broker import edge_broker
 from tests.faults.destination_table import FAULTS, Row, check_cell
-from tests.unit.conversation import conversation
+from tests.support.brokers.edge import edge_broker
+from tests.support.conversation import conversation
 
 
 async def react(script, numbers):

@@ -19,7 +19,7 @@ from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
-from tests.outside import RELEASES, needs_releases
+from tests.support.outside import RELEASES, needs_releases
 
 ROOT = Path(__file__).parents[2]
 

@@ -12,7 +12,7 @@ from actors.web.child import web_child
 from actors.web.listening import with_api_devices
 from cluster import connect
 from cluster.config import config_from, load_config
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 CONFIG = """
 data_directory: data

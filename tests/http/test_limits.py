@@ -12,9 +12,9 @@ from actors.web import bodies
 from actors.web.api import clients
 from cluster.errors import RejectedError
 from cluster.readings.key_template import key_of
-from tests.http.site import api_of, login, set_users
-from tests.ngsi.serving import ngsi_api
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.web.http_api import api_of, login, set_users
+from tests.support.web.ngsi import ngsi_api
 
 ROLES = {"ana": {"publish": "all", "receive": "all"}, "bob": {"publish": "all", "receive": "all"}}
 

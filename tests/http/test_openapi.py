@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from tests.http.site import api_of, set_users
-from tests.selection import slow
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.selection import slow
+from tests.support.web.http_api import api_of, set_users
 
 
 @pytest.mark.parametrize(("phases", "examples"), [("examples,fuzzing", 5), slow("examples,coverage,fuzzing", 300)])

@@ -10,10 +10,10 @@ import pytest
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.messages import COORDINATOR
 from cluster.metrics.series import series_of
-from tests.http.site import api_of, login, set_users
-from tests.ngsi.serving import ngsi_api
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.conversation import conversation
+from tests.support.waiting import until
+from tests.support.web.http_api import api_of, login, set_users
+from tests.support.web.ngsi import ngsi_api
 
 ROLES = {
     "boss": {"publish": "all", "receive": "all", "past": "all"},

@@ -9,8 +9,8 @@ from itertools import product
 import aiomqtt
 
 from actors.web.api import clients, publishing
-from tests.http.site import OTHER_SECRET, api_of, login, set_users
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.web.http_api import OTHER_SECRET, api_of, login, set_users
 
 ROLES = {
     "boss": {"publish": "all", "receive": "all"},

@@ -11,10 +11,10 @@ import yaml
 
 from actors.storage.users_file import write_users
 from actors.web.api import receiving
-from tests.http.site import OTHER_SECRET, api_of, set_users
-from tests.live.support import NODE
-from tests.unit.conversation import conversation
-from tests.unit.users.tokens_support import ISSUER, keys, public, token
+from tests.support.conversation import conversation
+from tests.support.outside import NODE
+from tests.support.users.tokens import ISSUER, keys, public, token
+from tests.support.web.http_api import OTHER_SECRET, api_of, set_users
 
 OUTPUT = {"path": "output", "all": True}
 ROLES = {"boss": {"publish": "all", "receive": "all", "past": "1d"}, "viewer": {"receive": "n >= 0"}}

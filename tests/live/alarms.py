@@ -7,7 +7,7 @@ import random
 from collections import defaultdict
 
 from cluster import Client
-from tests.live.processes import eventually
+from tests.support.processes import eventually
 
 RULES = (
     "exists truck then when temp > 7 until temp < 3 per truck",

@@ -11,8 +11,8 @@ import pytest
 
 from actors.startup.run_files import forget_run_file, running
 from bench.common.process import free_ports
-from tests.live.processes import Up
 from tests.live.ray_nodes import ray_cluster
+from tests.support.processes import Up
 
 
 @pytest.fixture(scope="module", autouse=True)

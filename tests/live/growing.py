@@ -22,9 +22,9 @@ from autoscaler.explain import text_of
 from bench.common.servers import PostgresServer, unused_port
 from cluster import KittiwakeError, connect
 from cluster.config import ClientPort, Config, Metrics, MqttSettings, RaySettings, StoreSettings, Timing, Transitions
-from tests.unit.autoscaling import layer
+from tests.support.autoscaling import layer
+from tests.support.waiting import PATIENCE_S, deadline
 
-PATIENCE_S = 90
 CPUS = {1: 9, 2: 8}
 """A node's capacity in processes, by the fewest nodes. One connection point fits on the fewest, and four do not."""
 
@@ -147,7 +147,7 @@ async def story(config, fewest):
                 coordinators += [one["node"] for one in (await admin.status())["machines"] if one["coordinator"]]
             done.set()
             sent = await publishing
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while len(received) < sent:
                     await asyncio.sleep(0.05)
             reading.cancel()

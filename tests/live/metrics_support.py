@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from actors.launch import Broker
 from cluster.metrics import METRICS, Kind
-from tests.live.processes import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, deadline
 
 NAMES = {metric.name: metric for metric in METRICS}
 
@@ -74,7 +74,7 @@ async def check_found_alike(broker: Broker, path: Path) -> dict[str, str]:
     """Assert that file discovery, HTTP discovery and the status agree, and return the targets."""
     status = await broker.status()
     by_http = targets(await asyncio.to_thread(get, status["metrics_address"], "/targets"))
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while (by_file := targets(path.read_text())) != by_http:
             await asyncio.sleep(0.05)  # the file is updated a few times per second
     assert by_file["coordinator"] == status["metrics_address"]

@@ -11,7 +11,7 @@ from collections import Counter
 import paho.mqtt.client as paho
 
 from cluster import connect
-from tests.live.processes import eventually
+from tests.support.processes import eventually
 
 FILTER = "no2 > 40 or not (n > 5)"
 WAYS = ("mqtt", "sdk")

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.live.processes import Up
+from tests.support.processes import Up
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from cluster.output.reader import open_log
-from tests.live.processes import COMMAND, printed
+from tests.support.processes import COMMAND, printed
 
 pytestmark = [
     pytest.mark.live,

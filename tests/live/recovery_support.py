@@ -12,7 +12,8 @@ import pytest
 from actors.launch import Broker
 from cluster.config import Layers
 from cluster.errors import KittiwakeError
-from tests.live.processes import PATIENCE_S, lives
+from tests.support.processes import lives
+from tests.support.waiting import deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -32,7 +33,7 @@ async def member(broker: Broker, layer: str, slot: int) -> dict[str, Any]:
 
 async def back(broker: Broker, layer: str, slot: int, former: dict[str, Any]) -> None:
     """Wait until another incarnation of the slot serves."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while True:
             try:
                 status = await broker.status()

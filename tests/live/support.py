@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import json
 import math
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -19,9 +18,10 @@ from actors.monitoring.rendering import render
 from actors.monitoring.rendering.prometheus import Series
 from cluster.config import Transitions
 from cluster.errors import KittiwakeError
-from tests.live.processes import PATIENCE_S, Up, lives, wait_for
 from tests.live.prometheus_server import SCRAPE_S
-from tests.unit.metrics.support import rules
+from tests.support.metrics.rules import rules
+from tests.support.processes import Up, lives
+from tests.support.waiting import PATIENCE_S, wait_for
 
 
 def control_service(up: Up) -> int:
@@ -76,9 +76,6 @@ def settings_for(cluster, store_url):
         "timing": {"role_lost_ms": 30_000},
     }
 
-
-PREFIX = Path(sys.prefix, "node")
-NODE = shutil.which("node", path=PREFIX / "bin") or "node"
 
 T = TypeVar("T")
 

@@ -16,9 +16,10 @@ from actors.launch import Broker, launch
 from actors.storage.recording import Recording
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics, ProcessSettings
-from tests.live.processes import PATIENCE_S, PATIENT, printed
 from tests.live.ray_nodes import ray_cluster
 from tests.live.traffic import traffic
+from tests.support.processes import PATIENT, printed
+from tests.support.waiting import deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -60,7 +61,7 @@ guards: {warmup_s: 1, min_gain: 0}
 
 async def until_matchers(broker: Broker, count: int) -> dict[str, Any]:
     """Wait for `count` matchers and no operation in progress, then return the autoscaler's explanation."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while True:
             found = await broker.admin.autoscaler("explain", count=100)
             if found["observed"].get("matcher") == count and not found["requested"]:

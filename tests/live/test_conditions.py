@@ -14,8 +14,9 @@ from bench.common.process import free_ports
 from cluster import connect, connect_sync
 from cluster.config import ClientPort, Config, FoldingSettings, Layers
 from tests.live.durable_support import pytestmark as live_marks
-from tests.live.processes import PATIENCE_S, PATIENT, eventually
 from tests.live.recovery_support import back, member
+from tests.support.processes import PATIENT, eventually
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = live_marks
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from bench.common.process import free_ports
-from tests.live.processes import PATIENCE_S, Up, wait_for
 from tests.live.support import control_service
 from tests.live.traffic import traffic
+from tests.support.processes import Up
+from tests.support.waiting import deadline, wait_for
 
 pytestmark = pytest.mark.live
 
@@ -29,7 +30,7 @@ def test_traffic_goes_on_without_rays_control_service(tmp_path: Path, monkeypatc
         async with traffic(up) as made:
             os.kill(control_service(up), signal.SIGKILL)
             trips = made.round_trips
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while made.round_trips < trips + 20:  # subscriptions are opened and closed as well
                     await asyncio.sleep(0.02)
 

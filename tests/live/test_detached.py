@@ -11,9 +11,10 @@ import psycopg
 import pytest
 
 from tests.live.nodes_support import pytestmark  # noqa: F401
-from tests.live.processes import lives, parent, wait_for
 from tests.live.ray_nodes import ray_cluster, raylet_of
 from tests.live.support import Machine, finished, settings_for
+from tests.support.processes import lives, parent
+from tests.support.waiting import wait_for
 
 
 def pids(status):

@@ -12,8 +12,8 @@ import yaml
 
 from bench.common.process import free_ports
 from tests.live.nodes_support import pytestmark  # noqa: F401
-from tests.live.processes import wait_for
 from tests.live.support import Machine, settings_for
+from tests.support.waiting import wait_for
 
 CUSTOMER = {"receive": 'customer == "{user}"', "past": "31d"}
 JSON = {"Content-Type": "application/json"}

@@ -14,8 +14,8 @@ from cluster.config import load_config
 from tests.live.nodes_support import pytestmark  # noqa: F401
 from tests.live.ray_nodes import ray_cluster
 from tests.live.support import Machine, settings_for
-from tests.spark.pipeline_oracle import rows_of
-from tests.spark.support import children, eventually, is_gone
+from tests.support.output.pipeline_oracle import eventually, rows_of
+from tests.support.processes import children, is_gone
 
 
 @pytest.mark.slow

@@ -16,8 +16,9 @@ from bench.common.process import free_ports
 from cluster import Client, Notification, Subscription, connect, parse
 from cluster.config import ClientPort, Config, ProcessSettings
 from tests.live.durable_support import pytestmark  # noqa: F401
-from tests.live.processes import PATIENCE_S, PATIENT, eventually
 from tests.live.recovery_support import back, member
+from tests.support.processes import PATIENT, eventually
+from tests.support.waiting import PATIENCE_S, deadline
 
 FILTERS = ("no2 > 60 or o3 > 60", 'station starts_with "S1" and not (o3 < 50)')
 WINDOW = 32
@@ -157,18 +158,18 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
             reading = asyncio.create_task(here.read(attached_stream))
             try:
                 await readings.more()
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while await homes(broker, 1) != 2:
                         await asyncio.sleep(0.05)
 
                 # Remove the connection point that hosts the sessions.
                 assert (await broker.admin.scale(connection_points=1, timeout_s=PATIENCE_S))["state"] == "done"
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while await slots(broker) != [0]:
                         await asyncio.sleep(0.05)
                 assert sessions_path(tmp_path, 0).exists()
                 await readings.more()
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while await homes(broker, 0) != 2:
                         await asyncio.sleep(0.05)
 

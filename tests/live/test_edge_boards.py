@@ -14,8 +14,8 @@ from bench.common.brokers import command_process
 from bench.common.process import free_ports
 from tests.live.prometheus_server import PROGRAM, SCRAPE_S, prometheus
 from tests.live.support import EXPRESSIONS, has_data, until
-from tests.queries import selectors
-from tests.unit.metrics.support import ALERTS
+from tests.support.metrics.queries import selectors
+from tests.support.metrics.rules import ALERTS
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(PROGRAM is None, reason="Prometheus is not installed")]
 

@@ -25,10 +25,11 @@ from playwright.async_api import expect
 
 from bench.common.process import free_ports
 from cluster.client import connect
-from tests.live.processes import PATIENCE_S, PATIENT, end, eventually
 from tests.live.support import Terminal
-from tests.manual import ROOT, blocks, marked, page
-from tests.web.browser import CHROMIUM, chromium, opened
+from tests.support.manual import ROOT, blocks, marked, page
+from tests.support.processes import PATIENT, end, eventually
+from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.web.browser import CHROMIUM, chromium, opened
 
 pytestmark = [
     pytest.mark.live,
@@ -177,7 +178,7 @@ async def check_history(fleet, tab, user):
         quantity = "" if path == "track" else "&quantity=temp"
         return await tab.request.get(f"{fleet.page_url}/{path}?station={name}{quantity}")
 
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while not (await (await get("history", WARM[user])).json())["values"]:
             await asyncio.sleep(0.2)
     for name in WARM.values():
@@ -227,7 +228,7 @@ async def serve_and_back_up(fleet, browser, backup):
 async def numbers_by_truck(notifications, wanted):
     """Read until each truck's reading with the wanted number has arrived, and return the numbers in arrival order."""
     numbers = defaultdict(list)
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while any(number not in numbers[name] for name, number in wanted.items()):
             for one in await notifications.take():
                 numbers[one.attributes["truck"]].append(one.attributes["number"])

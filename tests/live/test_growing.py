@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.processes import TAIL
-from tests.manual import ROOT
+from tests.support.manual import ROOT
+from tests.support.processes import TAIL
 
 NAMESPACES = ["unshare", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]
 

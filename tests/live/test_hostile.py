@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from bench.hostile.attacks import ATTACKS
-from tests.live.processes import printed
+from tests.support.processes import printed
 
 pytestmark = pytest.mark.live
 

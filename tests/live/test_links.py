@@ -10,9 +10,9 @@ import pytest
 
 from bench.common.brokers import command_process
 from cluster import connect
-from tests.unit.conversation import conversation
-from tests.unit.links.support import overloaded_policy
-from tests.waiting import take
+from tests.support.brokers.links import overloaded_policy
+from tests.support.conversation import conversation
+from tests.support.waiting import take
 
 KITTIWAKE = [sys.executable, "-m", "actors.cli"]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.live.processes import printed
+from tests.support.processes import printed
 
 pytestmark = pytest.mark.live
 

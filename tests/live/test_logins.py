@@ -28,8 +28,9 @@ from cluster.errors import ConnectionLostError
 from cluster.users.secrets import made_secret, stored_password, stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
-from tests.live.processes import COMMAND, PATIENCE_S, Up, eventually
-from tests.unit.users.tokens_support import ISSUER, keys, public, token
+from tests.support.processes import COMMAND, Up, eventually
+from tests.support.users.tokens import ISSUER, keys, public, token
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

@@ -9,9 +9,9 @@ import pytest
 
 from bench.machines.clients import republication_recorder
 from bench.machines.ledger import Ledger, Sent
-from tests.manual import ROOT
-from tests.outside import needs_programs
-from tests.selection import slow
+from tests.support.manual import ROOT
+from tests.support.outside import needs_programs
+from tests.support.selection import slow
 
 SINGLE = ("cut:coordinator", "cut:head", "drain:node1", "objects", "store", "failover", "flap:node1")
 DOUBLE = ("wipe-with-store:node3", "wipe-with-head:node2", "wipe-two:coordinator")

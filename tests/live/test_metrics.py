@@ -16,9 +16,10 @@ from cluster.config import ClientPort, Config, Metrics
 from cluster.messages import DATA_LAYERS
 from cluster.metrics import AUTOSCALER, METRICS, OUTPUT, PIPELINE, SINKS
 from tests.live.metrics_support import NAMES, Samples, check_books, check_found_alike, scrape, targets, total
-from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.recovery_support import TWO, member, strike
 from tests.live.traffic import traffic
+from tests.support.processes import PATIENT
+from tests.support.waiting import deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -35,7 +36,7 @@ TLS = {"kittiwake_certificate_expires_seconds", "kittiwake_lanes_certificate_exp
 
 async def found(path: Path, wanted: Mapping[str, bool], former: str = "") -> dict[str, str]:
     """Wait until discovery lists or omits each instance as `wanted` says, with none at the address `former`."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while True:
             now = targets(path.read_text())
             if all((name in now) == there for name, there in wanted.items()) and former not in now.values():
@@ -46,7 +47,7 @@ async def found(path: Path, wanted: Mapping[str, bool], former: str = "") -> dic
 async def settled(addresses: Iterable[str]) -> list[Samples]:
     """Scrape until no publications are in flight."""
     addresses = list(addresses)
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while True:
             scrapes = await scrape(addresses)
             if not total(scrapes, "publications_in_flight"):
@@ -123,7 +124,7 @@ def test_every_slice_is_found_and_scraped_and_its_books_hold(tmp_path: Path) -> 
             former = known["coordinator"]
             os.kill((await broker.status())["coordinator"]["pid"], signal.SIGKILL)
             await found(path, dict.fromkeys(known, True), former)
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while (await broker.status())["state"] != "serving":
                     await asyncio.sleep(0.1)
             assert (await member(broker, "matcher", 1))["metrics_address"] == known["matcher-1"]

@@ -16,7 +16,8 @@ import paho.mqtt.client as paho
 import pytest
 
 from tests.live.mqtt_support import ports
-from tests.live.processes import PATIENCE_S, printed
+from tests.support.processes import printed
+from tests.support.waiting import PATIENCE_S
 
 __all__ = ["ports"]
 

@@ -11,8 +11,9 @@ import aiomqtt
 import pytest
 
 from tests.live.mqtt_support import ports  # noqa: F401
-from tests.live.processes import PATIENCE_S, end, printed
-from tests.live.support import NODE, PREFIX
+from tests.support.outside import NODE, PREFIX
+from tests.support.processes import end, printed
+from tests.support.waiting import PATIENCE_S, deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -43,7 +44,7 @@ def flows(port, version):
 async def seen_by_node_red(port):
     """Publish 30, 45, 60 and 20, and return the values that each Node-RED node forwarded."""
     seen, ready, ended = defaultdict(list), set(), set()
-    async with asyncio.timeout(PATIENCE_S), aiomqtt.Client("127.0.0.1", port, timeout=PATIENCE_S) as client:
+    async with deadline(), aiomqtt.Client("127.0.0.1", port, timeout=PATIENCE_S) as client:
         await client.subscribe("seen/#", qos=1)
 
         async def publish():

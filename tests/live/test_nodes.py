@@ -11,11 +11,11 @@ import pytest
 from cluster.config import ClientPort, Config, Layers, RaySettings
 from tests.live.lasting import Lasting, lasting
 from tests.live.nodes_support import pytestmark  # noqa: F401
-from tests.live.processes import PATIENT, parent
 from tests.live.ray_nodes import raylet_of
 from tests.live.recovery_support import back
 from tests.live.support import WAVES, scale
 from tests.live.traffic import traffic
+from tests.support.processes import PATIENT, parent
 
 TWO = {"matchers": 2, "exit_points": 2, "access_points": 2}
 

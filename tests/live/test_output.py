@@ -20,9 +20,10 @@ from tests.live.output_support import (
     pytestmark,  # noqa: F401
     rows_in,
 )
-from tests.live.processes import COMMAND, PATIENCE_S, PATIENT, Up, printed
 from tests.live.recovery_support import strike
 from tests.live.traffic import Traffic, traffic
+from tests.support.processes import COMMAND, PATIENT, Up, printed
+from tests.support.waiting import deadline
 
 
 async def write_stored(broker: Broker, made: Traffic, acknowledged: list[int], enough: asyncio.Event) -> None:
@@ -55,7 +56,7 @@ def test_exit_points_die_while_they_write(tmp_path: Path) -> None:
             careful = asyncio.create_task(write_stored(broker, made, acknowledged, enough))
             for slot in (0, 1, 0):
                 before = len(acknowledged)
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while len(acknowledged) < before + 20:
                         await asyncio.sleep(0.02)
                 await strike(broker, "exit_point", slot)

@@ -14,8 +14,9 @@ from cluster import connect
 from cluster.config import config_from
 from cluster.output.reader import open_log
 from tests.live.output_support import pytestmark, rows_in  # noqa: F401
-from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.recovery_support import strike
+from tests.support.processes import PATIENT
+from tests.support.waiting import PATIENCE_S
 
 SENSORS, DEVICES = 4, 6
 

@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from tests.live.processes import end, lives, printed, wait_for
+from tests.support.processes import end, lives, printed
+from tests.support.waiting import wait_for
 
 PARENT = """
 import subprocess, sys, time

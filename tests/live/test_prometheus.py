@@ -26,13 +26,14 @@ from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessS
 from cluster.metrics import OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.metrics_support import check_books, check_found_alike, scrape
-from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
 from tests.live.support import EXPRESSIONS, has_data, until
 from tests.live.traffic import traffic
-from tests.queries import selectors
-from tests.selection import slow
-from tests.unit.metrics.support import ALERTS, RECORDED
+from tests.support.metrics.queries import selectors
+from tests.support.metrics.rules import ALERTS, RECORDED
+from tests.support.processes import PATIENT
+from tests.support.selection import slow
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [
     pytest.mark.live,

@@ -14,10 +14,10 @@ import yaml
 
 from bench.common.process import free_ports
 from cluster import connect
-from tests.edge_broker import edge_broker
-from tests.unit.actors.sinks.harness import Receiver
-from tests.unit.conversation import conversation
-from tests.waiting import take, until
+from tests.support.brokers.edge import edge_broker
+from tests.support.conversation import conversation
+from tests.support.sinks import Receiver
+from tests.support.waiting import take, until
 
 COUNT = 20
 START_S = 150

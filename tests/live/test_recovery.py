@@ -19,14 +19,15 @@ from cluster.errors import KittiwakeError
 from tests.live.alarms import RULES, Dispatcher, Fleet
 from tests.live.lasting import Lasting, lasting
 from tests.live.mixed_traffic import mixed_traffic
-from tests.live.processes import PATIENCE_S, lives, wait_for
 from tests.live.recovery_support import (
     TWO,
     pytestmark,  # noqa: F401
     strike,
 )
 from tests.live.traffic import traffic
-from tests.selection import slow
+from tests.support.processes import lives
+from tests.support.selection import slow
+from tests.support.waiting import PATIENCE_S, deadline, wait_for
 
 KILLED = (("matcher", 0), ("access_point", 1), ("exit_point", 0))
 STOPPED = (("exit_point", 1), ("access_point", 0), ("matcher", 1))
@@ -35,7 +36,7 @@ STOPPED = (("exit_point", 1), ("access_point", 0), ("matcher", 1))
 
 async def serving_again(broker: Broker) -> None:
     """Wait until a coordinator answers and all slices serve."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while True:
             with contextlib.suppress(KittiwakeError):
                 status = await broker.status()
@@ -67,7 +68,7 @@ def test_any_role_may_die(live: Lasting) -> None:
             for layer, slot in KILLED:
                 trips = made.round_trips
                 await strike(broker, layer, slot)
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while made.round_trips < trips + 3:
                         await asyncio.sleep(0.02)
         async with traffic(broker, publish_at=1):
@@ -122,7 +123,7 @@ def test_a_replacing_key_has_one_winner_after_a_crash(live: Lasting) -> None:
             writing = group.create_task(write())
             await strike(live.broker, "connection_point", 1)
             before = dict(last)
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while len(last) < 3 or any(number <= before.get(key, 0) for key, number in last.items()):
                     await asyncio.sleep(0.02)
             writing.cancel()

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from bench.recovery.faults import ROLES
-from tests.live.processes import printed
+from tests.support.processes import printed
 
 pytestmark = pytest.mark.live
 

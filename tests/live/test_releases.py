@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from bench.common.process import free_ports
-from tests.live.processes import Up, printed
-from tests.outside import RELEASED, RELEASES, needs_programs, needs_releases
-from tests.selection import slow
+from tests.support.outside import RELEASED, RELEASES, needs_programs, needs_releases
+from tests.support.processes import Up, printed
+from tests.support.selection import slow
 
 pytestmark = [pytest.mark.live, needs_releases]
 

@@ -25,8 +25,9 @@ from cluster.errors import KittiwakeError
 from cluster.users.secrets import made_secret, stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
-from tests.live.processes import COMMAND, PATIENCE_S, Up
 from tests.live.support import control_service
+from tests.support.processes import COMMAND, Up
+from tests.support.waiting import PATIENCE_S, deadline
 
 pytestmark = pytest.mark.live
 
@@ -133,7 +134,7 @@ async def exceed_limits(up: Up) -> tuple[int, float, str, list[int], int]:
         for number in range(1, 501):
             await publisher.publish({"victim": number})
             await asyncio.sleep(0.005)
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while len(got) < 500:
                 got.append(int((await anext(mine)).attributes["victim"]))  # type: ignore[arg-type]
         elapsed_s = time.monotonic() - begin
@@ -176,7 +177,7 @@ class Load:
 
     async def heard(self, number: int) -> None:
         """Wait until both clients have got this number, or a later one."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while any(not got or got[-1] < number for got in self.got):
                 await asyncio.sleep(0.02)
 

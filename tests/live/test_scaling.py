@@ -16,9 +16,10 @@ from actors.admin_client import open_admin
 from cluster.config import ClientPort, Config, RaySettings
 from cluster.errors import KittiwakeError
 from tests.live.lasting import Lasting, lasting
-from tests.live.processes import PATIENCE_S, PATIENT, lives, parent, tree, wait_for
 from tests.live.support import WAVES, scale, slots
 from tests.live.traffic import traffic
+from tests.support.processes import PATIENT, lives, parent, tree
+from tests.support.waiting import PATIENCE_S, deadline, wait_for
 
 pytestmark = [
     pytest.mark.live,
@@ -88,7 +89,7 @@ def test_slices_are_replaced(live: Lasting) -> None:
             for layer in layers:
                 (slot,) = await slots(live.broker, layer)
                 assert [slot] != old[layer]
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while lives(before[layer, old[layer][0]]):
                         await asyncio.sleep(0.02)
 
@@ -138,7 +139,7 @@ def test_a_coordinator_that_is_killed_is_started_anew_and_goes_on(live: Lasting)
                 await asyncio.sleep(0.005)
             os.kill(victim, signal.SIGKILL)
             operation = None
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while operation is None or operation["state"] == "running":
                     await asyncio.sleep(0.05)
                     with contextlib.suppress(KittiwakeError):
@@ -157,7 +158,7 @@ def test_a_newcomer_that_is_killed_ends_the_operation_and_nothing_else(live: Las
             before = (await live.broker.admin.status())["epoch"]
             known = set(tree(os.getpid()))
             scaling = asyncio.create_task(live.broker.admin.scale(matchers=2, timeout_s=PATIENCE_S))
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while (victim := newcomer(known)) is None:
                     await asyncio.sleep(0.001)
             os.kill(victim, signal.SIGKILL)

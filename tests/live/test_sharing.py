@@ -14,11 +14,12 @@ from bench.common.process import free_ports
 from cluster import connect
 from cluster.config import config_from
 from cluster.output.rows import attributes_of
-from tests.edge_broker import write_users
 from tests.live.lasting import lasting
 from tests.live.output_support import rows_in
-from tests.live.processes import COMMAND, PATIENCE_S, eventually, lives, printed
 from tests.live.support import follows, pids, seen, stands_by
+from tests.support.brokers.edge import write_users
+from tests.support.processes import COMMAND, eventually, lives, printed
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = [
     pytest.mark.live,

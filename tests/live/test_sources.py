@@ -9,20 +9,20 @@ from actors.launch import launch
 from bench.common.process import free_ports
 from cluster import connect
 from cluster.config import ClientPort, Config, Layers
-from tests.live.processes import PATIENT
 from tests.live.recovery_support import pytestmark as pytestmark
 from tests.live.recovery_support import strike
 from tests.live.support import scale, slots
+from tests.support.processes import PATIENT
+from tests.support.waiting import PATIENCE_S, deadline
 
 STATIONS = range(12)
 OWED, PROBED = 0, 7
 """The stations that an offline durable session wants, and that a new subscription wakes after each step."""
-PATIENCE_S = 25
 
 
 async def settles(measure, expected):
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while measure() != expected:
                 await asyncio.sleep(0.05)
     assert measure() == expected

@@ -14,9 +14,10 @@ from actors.startup.run_files import read_run_file
 from bench.common.process import is_actor, started_at
 from cluster.config import ClientPort, Config, ProcessSettings, RaySettings
 from cluster.errors import KittiwakeError
-from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.support import follows, pids, seen, stands_by
 from tests.live.traffic import traffic
+from tests.support.processes import PATIENT
+from tests.support.waiting import PATIENCE_S, deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -60,7 +61,7 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             os.kill(pid, signal.SIGSTOP)
             try:
                 trips = made.round_trips
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while made.round_trips < trips + 5:
                         await asyncio.sleep(0.02)
                 with pytest.raises(KittiwakeError, match="does not answer"):
@@ -91,7 +92,7 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             await seen(broker, follows(fourth))
             assert (await broker.admin.scale(matchers=2, timeout_s=PATIENCE_S))["state"] == "done"
             trips = made.round_trips
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while made.round_trips < trips + 3:
                     await asyncio.sleep(0.02)
 

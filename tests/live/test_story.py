@@ -25,9 +25,10 @@ from cluster import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, KittiwakeError
 from cluster.messages import DATA_LAYERS
-from tests.live.processes import COMMAND, PATIENCE_S, Up, end, listens_at, tree, wait_for
 from tests.live.traffic import traffic
-from tests.selection import slow
+from tests.support.processes import COMMAND, Up, end, listens_at, tree
+from tests.support.selection import slow
+from tests.support.waiting import PATIENCE_S, deadline, wait_for
 
 pytestmark = pytest.mark.live
 
@@ -36,7 +37,7 @@ def run(work: Any) -> Any:
     """Run a coroutine with a timeout."""
 
     async def bounded() -> Any:
-        async with asyncio.timeout(2 * PATIENCE_S):
+        async with deadline(steps=2):
             return await work
 
     return asyncio.run(bounded())

@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from bench.common.process import free_ports
-from tests.live.processes import end, wait_for
 from tests.live.support import Terminal
-from tests.manual import blocks, page
+from tests.support.manual import blocks, page
+from tests.support.processes import end
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.live,

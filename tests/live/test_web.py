@@ -22,10 +22,11 @@ from bench import viewers
 from cluster import connect
 from cluster.config import load_config
 from cluster.readings import CityGenerator, open_readings
-from tests.live.processes import PATIENCE_S, PATIENT, Up, eventually, lives, tree
-from tests.web.browser import CHROMIUM, chromium, opened
-from tests.web.demo import MADRID, staying_demo
-from tests.web.oracle import RECORDER, MapOracle
+from tests.live.map_oracle import RECORDER, MapOracle
+from tests.support.processes import PATIENT, Up, eventually, lives, tree
+from tests.support.waiting import deadline
+from tests.support.web.browser import CHROMIUM, chromium, opened
+from tests.support.web.demo import MADRID, staying_demo
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")]
 
@@ -70,7 +71,7 @@ def command_line(pid):
 
 
 async def until(page, condition):
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while not await page.evaluate(condition):
             await asyncio.sleep(0.03)
 
@@ -136,7 +137,7 @@ def test_each_value_on_the_map_is_the_oracles_while_questions_change_and_matcher
                 await replaying
                 await page.get_by_text("Everywhere").click()
                 await until(page, ANSWERED)
-                async with asyncio.timeout(PATIENCE_S):
+                async with deadline():
                     while oracle.due_since_s(await page.evaluate("record(), states.at(-1)")) < math.inf:
                         await asyncio.sleep(0.1)
                 return json.loads(await page.evaluate("JSON.stringify(states)")), killed_s

@@ -15,7 +15,8 @@ from typing import Any
 
 from actors.launch import Broker
 from cluster import Client, Notification, connect, parse
-from tests.live.processes import PATIENCE_S, Up
+from tests.support.processes import Up
+from tests.support.waiting import deadline
 
 FILTERS = [
     "no2 > 60",
@@ -124,7 +125,7 @@ async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> Asyn
         sending.append(asyncio.create_task(made.go_round(rounder)))
         try:
             yield made
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while made.round_trips <= 10 or min(map(len, made.got)) <= 100:  # wait for a minimum of traffic
                     assert not any(task.done() for task in [*sending, *reading]), "somebody gave up"
                     await asyncio.sleep(0.02)
@@ -132,7 +133,7 @@ async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> Asyn
             made.done = True
             await asyncio.gather(*sending)
             wanted = made.expected()
-            async with asyncio.timeout(PATIENCE_S):
+            async with deadline():
                 while not all(len(made.got[place]) >= len(wanted[place]) for place in range(SUBSCRIBERS)):
                     await asyncio.sleep(0.02)
             await asyncio.sleep(0.2)  # give duplicates time to arrive

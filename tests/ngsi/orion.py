@@ -30,9 +30,9 @@ from actors.sinks.sender import WebhookSender
 from actors.sinks.urls import http_url
 from cluster.ngsi.changes import Update
 from cluster.users.permission import EVERYTHING_ALLOWED
-from tests.edge_broker import edge_broker
 from tests.ngsi.orion_cases import LISTENER_PORT, LOCATION, Case, Unreadable, fits, is_left_out, request_of
-from tests.ngsi.serving import endpoint, ngsi_api
+from tests.support.brokers.edge import edge_broker
+from tests.support.web.ngsi import endpoint, ngsi_api
 
 SERVERS = 8
 """How many cases run at once, each on its own broker. Many cases sleep."""

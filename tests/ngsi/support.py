@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 import asyncio
 import base64
@@ -10,8 +10,9 @@ import aiohttp
 import yaml
 
 from cluster.users.secrets import made_secret, stored_secret
-from tests.edge_broker import edge_broker
-from tests.ngsi.serving import PATIENCE_S, Api, endpoint, ngsi_api
+from tests.support.brokers.edge import edge_broker
+from tests.support.waiting import PATIENCE_S
+from tests.support.web.ngsi import Api, endpoint, ngsi_api
 
 
 class Command:

@@ -19,9 +19,9 @@ from cluster.payloads.rules import PayloadRule
 from cluster.users.document import Role, User, UsersDocument
 from cluster.users.permission import Permission
 from cluster.users.secrets import stored_secret
-from tests.edge_broker import edge_broker
-from tests.ngsi.serving import endpoint, eventually, ngsi_api
 from tests.ngsi.support import SECRET, login
+from tests.support.brokers.edge import edge_broker
+from tests.support.web.ngsi import endpoint, eventually, ngsi_api
 
 NEAR = Role(publish="near(lat, lon, 40, -3, 5000)")
 PARIS = Attribute("geo:point", "48.8, 2.3")

@@ -8,7 +8,7 @@ from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language import parse
 from cluster.output.rows import Row, table_of
 from cluster.output.subscribed import subscribed_rows
-from tests.ngsi.serving import eventually, ngsi_api, scenario
+from tests.support.web.ngsi import eventually, ngsi_api, scenario
 
 ROOM = {"id": "R1", "type": "Room", "t": {"value": 21.5, "metadata": {"unit": {"value": "CEL"}}}}
 

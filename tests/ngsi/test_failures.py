@@ -10,9 +10,10 @@ import pytest
 
 from actors.storage.ngsi_key import import_ngsi_key, ngsi_key
 from cluster.errors import ConfigError
-from tests.edge_broker import edge_broker, edge_config
-from tests.ngsi.serving import PATIENCE_S, endpoint, ngsi_api
 from tests.ngsi.support import processes
+from tests.support.brokers.edge import edge_broker, edge_config
+from tests.support.waiting import PATIENCE_S
+from tests.support.web.ngsi import endpoint, ngsi_api
 
 
 def test_the_server_outlives_a_restart_of_its_cluster_but_not_a_reset(tmp_path):

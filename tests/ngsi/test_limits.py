@@ -14,10 +14,10 @@ from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.notification import notification_request
 from cluster.ngsi.query import Expression, Query, Selector
 from cluster.ngsi.subscription import Subscription, parse_definition
-from tests.edge_broker import edge_broker
-from tests.ngsi.serving import endpoint, eventually, ngsi_api, scenario
 from tests.ngsi.support import ROLES, login, with_users, write_users
-from tests.unit.conversation import conversation
+from tests.support.brokers.edge import edge_broker
+from tests.support.conversation import conversation
+from tests.support.web.ngsi import endpoint, eventually, ngsi_api, scenario
 
 EVERYTHING = {"entities": [{"idPattern": ".*"}]}
 

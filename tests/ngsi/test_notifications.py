@@ -5,8 +5,8 @@ import json
 import re
 import shlex
 
-from tests.manual import blocks, marked
-from tests.ngsi.serving import endpoint, eventually, ngsi_api, scenario
+from tests.support.manual import blocks, marked
+from tests.support.web.ngsi import endpoint, eventually, ngsi_api, scenario
 
 
 async def statistics(api, path, field):

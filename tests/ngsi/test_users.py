@@ -6,9 +6,9 @@ import pytest
 
 from cluster import connect
 from cluster.errors import KittiwakeError
-from tests.edge_broker import edge_broker
-from tests.ngsi.serving import endpoint, eventually, ngsi_api
 from tests.ngsi.support import ROLES, SECRET, login, with_users, write_users
+from tests.support.brokers.edge import edge_broker
+from tests.support.web.ngsi import endpoint, eventually, ngsi_api
 
 
 @with_users

@@ -56,16 +56,16 @@ from cluster.mqtt.packets import ConnectPacket, PublishPacket, SubscribePacket, 
 from cluster.uplink import destination
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
-from tests.edge_broker import edge_broker
-from tests.http.site import ServedApi, login, set_users
-from tests.ngsi.serving import ngsi_api
-from tests.unit.actors.edge.support import edge, write
-from tests.unit.actors.sinks.harness import Receiver, running
-from tests.unit.links.support import publish
-from tests.unit.mqtt.device import Device
-from tests.unit.payloads.samples import metric, sparkplug
-from tests.waiting import PATIENCE_S, until
-from tests.web.browser import served
+from tests.support.brokers.edge import edge_broker
+from tests.support.brokers.edge_commands import edge, write
+from tests.support.brokers.links import publish
+from tests.support.inputs.payloads import metric, sparkplug
+from tests.support.mqtt.device import Device
+from tests.support.sinks import Receiver, running
+from tests.support.waiting import PATIENCE_S, deadline, until
+from tests.support.web.browser import served
+from tests.support.web.http_api import ServedApi, login, set_users
+from tests.support.web.ngsi import ngsi_api
 
 NAME, POWER, LAT, LON, WITHHELD = "Zyxwanabel", 2349.171875, 40.417234, -3.703712, "withheldmark"
 PULSE = 6_180.34375
@@ -247,7 +247,7 @@ class World:
             },
         )
         self.began, site = datetime.now(UTC), await enter(edge(path))
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while any(one["state"] == "starting" for one in await site.admin.conditions()):
                 await asyncio.sleep(0.005)
         url = await enter(served(Site(site.config, lambda **given: connect(site.url, **given), admin=site.admin)))
@@ -536,7 +536,7 @@ class World:
         arrivals = await self.root.subscribe('topic starts_with "down/"')
         device = await Device().connect(self.city.mqtt_port, "city")
         await publish(device, f"down/{TAG}", b'{"customer": "acme", "t": 35}', True)
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             await anext(arrivals)
 
     async def _for_map(self):
@@ -566,7 +566,7 @@ class World:
         await self.root.publish(last | {"t": 0, "value": 0})
         await self.root.publish(last)
         waiting = set(self.conditions)
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while waiting:
                 if HIGHEST in (attributes := (await anext(results)).attributes).values():
                     waiting.discard(attributes["condition"])

@@ -38,7 +38,7 @@ from cluster.messages import (
 )
 from cluster.view import View
 from cluster.view.routing import unmatched_sender_of
-from tests.unit.views import view
+from tests.support.cluster.views import view
 
 ACCESS = Peer(ACCESS_POINT, 4)
 BROKEN = (msgpack.packb({"a": math.nan}), msgpack.packb({"a": [1]}), b"\xc1", b"")

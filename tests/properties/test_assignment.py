@@ -12,7 +12,7 @@ import pytest
 from cluster.view import KEY_GROUPS, assignment, even_owners
 from cluster.view.assignment import moved_groups, reassign
 from cluster.wire.columns import U16, u16
-from tests.unit.views import fewest_moves
+from tests.support.cluster.views import fewest_moves
 
 
 def column(owners: list[int]) -> bytes:

@@ -18,7 +18,7 @@ from cluster.language.evaluate import evaluate
 from cluster.language.printer import text_of
 from cluster.language.slack import is_within_slack, with_slack
 from cluster.language.text import template_of_text
-from tests.properties.language_support import random_attributes, random_tree
+from tests.support.rules.filters import random_attributes, random_tree
 
 UNKNOWN = tree.Comparison("no reading has this", "==", 0)
 FIRST_VALUE = {tree.Comparison: 2, tree.Range: 1, tree.StringMatch: 2, tree.WithinBox: 2, tree.NearPoint: 2}

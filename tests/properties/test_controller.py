@@ -20,7 +20,7 @@ from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_check import contradictions
 from autoscaler.stages.forecast import PolicyForecast
-from tests.selection import seeds
+from tests.support.selection import seeds
 
 SEEDS = range(40)
 TICKS = 150

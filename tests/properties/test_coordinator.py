@@ -77,8 +77,8 @@ from cluster.messages import (
     UsersInForce,
 )
 from cluster.view import View, view_of
-from tests.selection import slow
-from tests.unit.views import fewest_moves
+from tests.support.cluster.views import fewest_moves
+from tests.support.selection import slow
 
 CONFIG = Config(
     layers=Layers(connection_points=2, matchers=2),

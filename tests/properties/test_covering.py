@@ -10,8 +10,8 @@ from cluster.interest.merged import CONJUNCTIONS_MAX, EVERYTHING, INPUT_MAX, mer
 from cluster.language import normal_matches, parse, tree_of_normal
 from cluster.language.covering import covers, roots
 from cluster.language.printer import text_of
-from tests.properties.language_support import filters, near_values
-from tests.selection import seeds
+from tests.support.rules.filters import filters, near_values
+from tests.support.selection import seeds
 
 
 @pytest.mark.parametrize(

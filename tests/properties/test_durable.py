@@ -20,7 +20,7 @@ from cluster.connection_point.durable import DurableSession, HeldSubscription
 from cluster.connection_point.journal import EndSession
 from cluster.wire import columns
 from cluster.wire.frames import Dropped
-from tests.properties.durable_support import Home, chunk
+from tests.support.cluster.durable_home import Home, chunk
 
 
 def test_what_is_pushed_is_sent_once_it_is_on_disk() -> None:

@@ -16,7 +16,7 @@ import pytest
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.shelf import Shelf
-from tests.properties.durable_support import BIG, Home, chunk
+from tests.support.cluster.durable_home import BIG, Home, chunk
 
 READ, OLD = 0, 1
 

@@ -15,7 +15,7 @@ from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.requests import Request
 from tests.properties import durable_world_support
 from tests.properties.durable_world_support import Subscriber, World
-from tests.selection import seeds
+from tests.support.selection import seeds
 
 SEEDS = 40
 

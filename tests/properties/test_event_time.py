@@ -12,7 +12,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.keys import key_of_values
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecorder
-from tests.unit.folding.replay import GRACE, SECOND, arrival_of
+from tests.support.rules.replay import GRACE, SECOND, arrival_of
 
 START_S = 1_767_225_600
 LATE_S = 120

@@ -17,7 +17,7 @@ from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
 from cluster.language.text import tree_of_text
 from cluster.language.tree import And, Not, Or, Tree
-from tests.properties.language_support import random_attributes, random_tree
+from tests.support.rules.filters import random_attributes, random_tree
 
 GENEROUS = FilterLimits(predicates=1 << 20, depth=64, text_bytes=1 << 24, list_values=1 << 20)
 UNKNOWN_REASONS = {"absent", "null", "other_type"}

@@ -16,7 +16,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.outages import OUTAGES_MAX, Outages
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecorder
-from tests.unit.folding.replay import GRACE, SECOND, arrival_of, changes
+from tests.support.rules.replay import GRACE, SECOND, arrival_of, changes
 
 MORE = (
     "when mean(no2, 5s) > 50 lasting 1s ended_for 1s silent 2s per station",

@@ -18,8 +18,8 @@ from cluster.folding.printer import expression_text
 from cluster.folding.query_parser import parse_query
 from cluster.folding.rows import Arrival
 from cluster.language.evaluate import evaluate
-from tests.properties.folding_support import SECOND, condition, play, times, top
-from tests.properties.language_support import filters, random_attributes
+from tests.support.rules.filters import filters, random_attributes
+from tests.support.rules.models import SECOND, condition, play, times, top
 
 # Expressions --------------------------------------------------------------------------------------------------------
 

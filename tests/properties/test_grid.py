@@ -11,8 +11,8 @@ from cluster.messages import MATCHER
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, fail_over, group_moves, moved_groups
 from cluster.wire.columns import u16
-from tests.selection import seeds
-from tests.unit.views import fewest_moves, grid_view, group_holders, member
+from tests.support.cluster.views import fewest_moves, grid_view, group_holders, member
+from tests.support.selection import seeds
 
 
 def views_towards(view, target, groups):

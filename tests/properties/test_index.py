@@ -13,8 +13,8 @@ import pytest
 from bench.common.scan import Scan
 from cluster.index import DecodedBatch, Index
 from cluster.language.normal import AnyAtom, Interval, NormalForm, OneOf
-from tests.index_check import check_index
 from tests.properties.index_support import assert_same, random_batch, random_conjunction
+from tests.support.cluster.index_check import check_index
 
 
 def random_form(rng: random.Random) -> NormalForm:

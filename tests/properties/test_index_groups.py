@@ -14,8 +14,8 @@ from bench.common.scan import Scan
 from cluster.index import DecodedBatch, Hits, Index
 from cluster.index.kernel import layout
 from cluster.language.normal import Conjunction, Interval, NormalForm, Pattern
-from tests.index_check import check_index
-from tests.selection import seeds
+from tests.support.cluster.index_check import check_index
+from tests.support.selection import seeds
 
 NAMES = ("a", "b", "c", "d", "e", "f", "g")
 Publication = dict[str, bool | int | float | str | None]

@@ -9,8 +9,8 @@ import pytest
 from cluster.interest.announcement import Announcement
 from cluster.interest.boxes import Boxes, filter_box, source_box
 from cluster.language import conjunction_holds
-from tests.properties.language_support import filters, near_values
-from tests.selection import seeds
+from tests.support.rules.filters import filters, near_values
+from tests.support.selection import seeds
 
 
 @pytest.mark.parametrize("seed", seeds(2, 60))

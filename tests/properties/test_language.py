@@ -16,8 +16,8 @@ from cluster.language.json_form import json_of, tree_of_json
 from cluster.language.normal import Interval, Kinds, OneOf, StringInterval
 from cluster.language.printer import text_of
 from cluster.language.text import tree_of_text
-from tests.properties.language_support import filters, near_values, random_attributes, random_predicate, random_value
-from tests.selection import seeds
+from tests.support.rules.filters import filters, near_values, random_attributes, random_predicate, random_value
+from tests.support.selection import seeds
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -10,9 +10,9 @@ import pytest
 from cluster.language.filter import Filter, parse
 from cluster.output.evaluate import true_rows
 from cluster.output.rows import attributes_of, table_of
-from tests.properties.language_support import filters, near_values, random_attributes
-from tests.selection import seeds
-from tests.spark.rows import make_row
+from tests.support.output.rows import make_row
+from tests.support.rules.filters import filters, near_values, random_attributes
+from tests.support.selection import seeds
 
 Attributes = dict[str, bool | int | float | str | None]
 

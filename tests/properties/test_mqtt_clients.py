@@ -25,7 +25,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
-from tests.unit.mqtt.device import Device
+from tests.support.mqtt.device import Device
 
 TOPICS = ("a", "a/b", "$SYS/x", "/", "é/1", "x" * 300, "where/a > 1/b", "kittiwake/1")
 FILTERS = (

@@ -13,7 +13,7 @@ import pytest
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.receipts import Receipts
-from tests.properties.mqtt_world import KeptClient, MqttWorld
+from tests.support.mqtt.world import KeptClient, MqttWorld
 
 SEEDS = int(os.environ.get("KITTIWAKE_SEEDS", "4"))
 PAYLOADS = [b"%d" % number for number in range(25)]

@@ -17,9 +17,9 @@ from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings
 from cluster.output.verify import verify
 from cluster.output.write_ahead import read_marks
-from tests.properties.disks import Disk
-from tests.properties.output_support import CLIENT, SETTINGS, START_US, Story, quick_segments, record, rows_of, sealed
-from tests.selection import slow
+from tests.support.output.disks import Disk
+from tests.support.output.records import CLIENT, SETTINGS, START_US, Story, quick_segments, record, rows_of, sealed
+from tests.support.selection import slow
 
 __all__ = ["quick_segments"]
 

@@ -51,7 +51,7 @@ def test_a_writer_that_is_killed_while_it_writes(tmp_path: Path) -> None:
     follower = Follower(place)
     appended = 0
     for incarnation in range(1, KILLS + 1):
-        command = [sys.executable, "-m", "tests.properties.output_process", str(tmp_path), str(incarnation)]
+        command = [sys.executable, "-m", "tests.support.output.writer_process", str(tmp_path), str(incarnation)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
             assert process.stdout is not None
             stored = 0
@@ -84,7 +84,7 @@ def test_a_writer_that_is_killed_while_it_writes(tmp_path: Path) -> None:
 
 def killed_process(directory: Path, incarnation: int, while_it_runs: Callable[[], None] = lambda: None) -> int:
     """Run and kill a writer process. Return the last publication that it reported as synced."""
-    command = [sys.executable, "-m", "tests.properties.output_process", str(directory), str(incarnation)]
+    command = [sys.executable, "-m", "tests.support.output.writer_process", str(directory), str(incarnation)]
     stored = 0
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

@@ -24,8 +24,8 @@ from cluster.index.kernel.structures import BODY_BYTES_MAX, OPERATIONS_MAX
 from cluster.index.memory import address
 from cluster.language import decode_normal, encode_normal
 from cluster.language.normal import Atom, Interval, Kinds, Near, NormalForm, OneOf, Pattern, StringInterval
-from tests.index_check import check_index
 from tests.properties.index_support import assert_same, random_batch, random_conjunction
+from tests.support.cluster.index_check import check_index
 
 LEADS = [0xC0, 0xC1, 0xC2, 0xC4, 0xCA, 0xCB, 0xCF, 0xD3, 0xD9, 0xDA, 0xDB, 0xDC, 0xDD, 0x80, 0x90, 0x91, 0xA0, 0xFF]
 FORM: NormalForm = ((Interval("kept", 1, None, False, False),),)

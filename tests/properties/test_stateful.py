@@ -18,7 +18,7 @@ from cluster.messages import Run, client_key
 from tests.properties.channel_support import Network
 from tests.properties.outbox_support import POLICIES, Model
 from tests.properties.stateful import SETTINGS
-from tests.unit.exit_point.exit_point_support import Bench, result
+from tests.support.cluster.exit_point import Bench, result
 
 SEEDS = st.integers(0, 2**32 - 1)
 

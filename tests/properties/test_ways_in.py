@@ -15,10 +15,10 @@ from pathlib import Path
 from actors.web.output import attributes_in
 from bench.common.servers import PostgresServer
 from cluster.output.reader import open_log
-from tests.http.site import api_of
-from tests.properties.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
-from tests.unit.actors.sinks.harness import query, running
-from tests.waiting import take, until
+from tests.support.brokers.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
+from tests.support.sinks import query, running
+from tests.support.waiting import take, until
+from tests.support.web.http_api import api_of
 
 RULES = {"lasting 8s at time": (8, "time"), "lasting 10ms": (0.01, "accepted"), "": (0, "accepted")}
 """The options of each alarm, with its `lasting` in seconds and the time on which it runs."""

@@ -16,8 +16,8 @@ from cluster.folding.query_parser import parse_query
 from cluster.folding.rows import FoldLimits
 from cluster.folding.spans import DAY, HOUR, WEEK, Calendar, Months
 from cluster.folding.windows import BUCKETS
-from tests.properties.folding_support import SECOND, play, times, top
-from tests.unit.folding.replay import arrival_of
+from tests.support.rules.models import SECOND, play, times, top
+from tests.support.rules.replay import arrival_of
 
 FUNCTIONS = {
     "mean": lambda values: sum(values) / len(values),

@@ -22,8 +22,8 @@ from cluster.folding import records
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_of_values
 from cluster.folding.rows import Arrival, RuleResult
-from tests.properties.folding_support import condition
 from tests.sim.client import require
+from tests.support.rules.models import condition
 
 PERIOD_MS = 200
 WINDOW_MS = 300

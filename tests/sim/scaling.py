@@ -38,7 +38,7 @@ from cluster.messages import (
 from cluster.view import View, key_group
 from cluster.wire.columns import u16
 from tests.sim.client import require
-from tests.unit.views import fewest_moves, group_holders
+from tests.support.cluster.views import fewest_moves, group_holders
 
 if TYPE_CHECKING:
     from tests.sim.world import World

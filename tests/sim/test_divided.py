@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.selection import slow
 from tests.sim.divided.mutants import MUTANTS
 from tests.sim.divided.scenario import FAULTS, play
+from tests.support.selection import slow
 
 KNOWN = {"no-barrier": 15, "no-watermarks": 0, "giver-goes-on": 50, "cut-not-stored": 6, "narrows-early": 226}
 """For each mutant, the seed that is tried first."""

@@ -7,8 +7,8 @@ from functools import cache
 
 import pytest
 
-from tests.selection import slow
 from tests.sim.exhaustive import SCOPES, explore
+from tests.support.selection import slow
 
 CATCHES = {
     "copy-ends-at-the-first-mark": ("small-unsubscribe", 1_000),

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.selection import slow
 from tests.sim.client import Violation
 from tests.sim.links.mutants import MUTANTS
 from tests.sim.links.world import play
+from tests.support.selection import slow
 
 
 @pytest.mark.parametrize("seed", range(2))

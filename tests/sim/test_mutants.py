@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.selection import slow
 from tests.sim.detection import first_catch, is_catch
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.run import play
 from tests.sim.shrink import smallest
+from tests.support.selection import slow
 from tests.unit.coordinator import test_recovery
 from tests.unit.exit_point import test_output
 

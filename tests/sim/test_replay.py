@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.selection import seeds, slow
 from tests.sim.replay import MUTANTS, SCHEDULES, Subscriber, World, interrupted_at_the_start, run
+from tests.support.selection import seeds, slow
 
 
 @pytest.mark.parametrize("seed", [*range(20), 305933755])  # in the last, two copies of a publisher's stream interleave

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.selection import slow
 from tests.sim.sources.mutants import MUTANTS
 from tests.sim.sources.scenario import FAULTS, play
+from tests.support.selection import slow
 
 KNOWN = {
     "missing-answer-is-no": (10, "safety"),

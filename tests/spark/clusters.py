@@ -11,13 +11,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from tests.outside import find_program
 from tests.spark.query import QUICK
-from tests.unit.actors.listener.support import free_ports
+from tests.support.brokers.listeners import free_ports
+from tests.support.outside import find_program
+from tests.support.waiting import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]
 LOOPBACK = "127.0.0.1"
-PATIENCE_S = 120
 JVM = "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=240m -XX:+UseSerialGC"
 """The first option alone would shrink the code cache to 48 MB, and a Connect server needs 70 MB."""
 SETTINGS = {name: value for name, value in QUICK.items() if name.startswith("spark.sql")} | {

@@ -10,7 +10,7 @@ from pyspark.sql import SparkSession
 
 from cluster.spark import session
 from tests.spark.query import QUICK
-from tests.spark.rows import DAY_US, NOON_US, append, readings
+from tests.support.output.rows import DAY_US, NOON_US, append, readings
 
 SHARED = {
     "spark.master": "local[2]",

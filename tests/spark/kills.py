@@ -25,7 +25,7 @@ from typing import Any
 from pyspark.sql import SparkSession
 
 from tests.spark.query import ROWS_MAX, finish, start
-from tests.spark.rows import append, compact, readings
+from tests.support.output.rows import append, compact, readings
 
 POINTS = ("writing", "in_sink", "planned", "any")
 ROOT = Path(__file__).parents[2]

@@ -11,7 +11,7 @@ from typing import Any
 
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
-from tests.written_rows import write_rows
+from tests.support.output.written_rows import write_rows
 
 HOUR = 3_600
 BEGIN = 1_498_860_000

@@ -30,7 +30,7 @@ from cluster.readings.reading import ReadingColumns
 from cluster.spark import read, session
 from cluster.spark.jobs import exceedances, topk
 from cluster.spark.jobs.readings import COLUMNS, readings
-from tests.unit.actors.runtime.shells_support import PATIENT, Sockets
+from tests.support.brokers.shells import PATIENT, Sockets
 
 DAY_S = 86_400
 LAST = "end of the replay"

@@ -1,10 +1,7 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +9,6 @@ import psycopg
 from pyspark.sql import DataFrame, SparkSession
 
 from cluster.config.pipeline import PipelineSettings, TableSettings
-from cluster.errors import KittiwakeError
 from cluster.output.disk import LocalDisk
 from cluster.output.identity import ensure_id
 from cluster.output.reader import open_log
@@ -20,9 +16,9 @@ from cluster.output.rows import attributes_of
 from cluster.spark.jobs import running
 from cluster.spark.pipeline.rounds import Pipeline
 from tests.spark import made
-from tests.spark.pipeline_oracle import assert_equals_batch_run, rows_of
-from tests.spark.rows import NOON_US, append, make_row
-from tests.written_rows import write_rows
+from tests.support.output.pipeline_oracle import assert_equals_batch_run, rows_of
+from tests.support.output.rows import NOON_US, append, make_row
+from tests.support.output.written_rows import write_rows
 
 
 def ours(spark: SparkSession, path: Path, **options: str) -> DataFrame:
@@ -76,33 +72,12 @@ class Lake:
         assert_equals_batch_run(self.log, self.settings)
 
 
-PATIENCE_S = 120
-
 MEASURES = ("readings", "mean", "min", "max", "sum")
-
-
-async def eventually(read):
-    """Return the first true result of a blocking function or a coroutine function."""
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            with contextlib.suppress(KittiwakeError, psycopg.OperationalError, psycopg.errors.UndefinedTable):
-                if found := await (read() if asyncio.iscoroutinefunction(read) else asyncio.to_thread(read)):
-                    return found
-            await asyncio.sleep(0.1)
 
 
 def query(url, statement):
     with psycopg.connect(url) as connection:
         return connection.execute(statement).fetchall()
-
-
-def children(pid):
-    return subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True).stdout.split()
-
-
-def is_gone(pid):
-    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout
-    return not state.strip() or state.startswith("Z")
 
 
 def copied(url, name):

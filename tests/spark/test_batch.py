@@ -12,8 +12,8 @@ from cluster.language.filter import parse
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.spark import flag, number, text
-from tests.spark.rows import append, compact, make_row, readings
 from tests.spark.support import collected, ours
+from tests.support.output.rows import append, compact, make_row, readings
 
 WRITTEN = [*readings(0, 400), *readings(400, 100), *readings(500, 300)]
 

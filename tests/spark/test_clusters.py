@@ -21,12 +21,12 @@ from cluster.language.filter import parse
 from cluster.output.disk import open_disk
 from cluster.spark import read
 from cluster.spark.storage import delta_location, hadoop_settings
-from tests.outside import needs_programs
 from tests.spark import driver
 from tests.spark.clusters import ROOT, Installation, python_with_spark_3_5
-from tests.spark.rows import DAY_US, NOON_US, readings
-from tests.unit.output.store.s3_support import config_file, no_ambient_credentials  # noqa: F401
-from tests.written_rows import write_rows
+from tests.support.output.rows import DAY_US, NOON_US, readings
+from tests.support.output.s3 import config_file, no_ambient_credentials  # noqa: F401
+from tests.support.output.written_rows import write_rows
+from tests.support.outside import needs_programs
 
 pytestmark = pytest.mark.slow
 

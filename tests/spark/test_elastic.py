@@ -17,7 +17,7 @@ from cluster.config import ClientPort, Config, Layers, OutputSettings
 from cluster.spark import offsets
 from cluster.spark.jobs import running
 from cluster.spark.jobs.options import JobOptions
-from tests.unit.actors.runtime.shells_support import PATIENT, Sockets
+from tests.support.brokers.shells import PATIENT, Sockets
 
 PUBLISHERS = 4
 STEP_ROWS = 300

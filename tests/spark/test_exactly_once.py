@@ -10,7 +10,7 @@ from pyspark.sql import SparkSession
 
 from tests.spark import kills
 from tests.spark.query import finish, forget_last_batch, start
-from tests.spark.rows import append, compact, expire, readings
+from tests.support.output.rows import append, compact, expire, readings
 
 
 def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path) -> None:

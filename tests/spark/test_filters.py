@@ -18,9 +18,9 @@ from cluster.output.reader import open_log
 from cluster.output.subscribed import subscribed_rows
 from cluster.spark import read
 from cluster.spark.filters import filter_column, truth
-from tests.properties.language_support import NUMBERS, filters, near_values, random_attributes
-from tests.selection import slow
-from tests.spark.rows import append, make_row
+from tests.support.output.rows import append, make_row
+from tests.support.rules.filters import NUMBERS, filters, near_values, random_attributes
+from tests.support.selection import slow
 
 
 def stored(spark, path, rows):

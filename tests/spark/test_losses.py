@@ -10,7 +10,7 @@ from pyspark.sql import SparkSession
 from cluster.errors import ConfigError, SparkError
 from cluster.spark.jobs import running, series, tables
 from cluster.spark.jobs.options import JobOptions, folder_of
-from tests.spark.rows import append, expire, make_row, readings
+from tests.support.output.rows import append, expire, make_row, readings
 
 
 def test_series_counts_values_of_another_type(spark: SparkSession, tmp_path: Path) -> None:

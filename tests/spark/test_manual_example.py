@@ -11,9 +11,9 @@ from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
 from cluster.readings.generator import CityGenerator
-from tests import manual
 from tests.spark.query import CAME_TOO_LATE
-from tests.spark.rows import append, make_row
+from tests.support import manual
+from tests.support.output.rows import append, make_row
 
 HOUR_US = 3_600_000_000
 START_US = 1_735_689_600_000_000  # 2025-01-01

@@ -15,8 +15,8 @@ from cluster.spark import read
 from cluster.spark.segments import read_ranges, replanning
 from cluster.spark.storage import SparkStorage
 from cluster.wire.content import CONTENT, Content, content_attributes
-from tests.spark.rows import append, compact, expire, make_row, readings
 from tests.spark.support import collected, ours
+from tests.support.output.rows import append, compact, expire, make_row, readings
 
 
 def test_equal_to_the_data_source(spark: SparkSession, two_days: Path, tmp_path: Path) -> None:

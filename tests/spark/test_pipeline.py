@@ -23,9 +23,9 @@ from cluster.spark.segments import read_segments
 from cluster.spark.storage import SparkStorage
 from cluster.wire.content import CONTENT
 from cluster.wire.results import DERIVED_ATTRIBUTE, SCOPE_ATTRIBUTE
-from tests.spark.rows import NOON_US, compact, expire
 from tests.spark.support import Lake
-from tests.unit.output.store.s3_support import no_ambient_credentials  # noqa: F401
+from tests.support.output.rows import NOON_US, compact, expire
+from tests.support.output.s3 import no_ambient_credentials  # noqa: F401
 
 NOON_S = NOON_US // 10**6
 AIR = TableSettings(expect={"plausible": "no2 < 2000"}, every=("1h", "1d"), timezone="Europe/Madrid")

@@ -9,9 +9,9 @@ from actors.pipeline.postgres import PostgresCopy
 from actors.pipeline.publishing import AggregatePublisher
 from cluster.config.pipeline import TableSettings
 from cluster.spark.pipeline import delta
-from tests.edge_broker import edge_broker
 from tests.spark.support import Lake, aggregates, copied, logged
-from tests.unit.output.store.s3_support import no_ambient_credentials  # noqa: F401
+from tests.support.brokers.edge import edge_broker
+from tests.support.output.s3 import no_ambient_credentials  # noqa: F401
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from cluster.config.pipeline import PipelineSettings, TableSettings
 from cluster.output.reader import open_log
 from cluster.readings.madrid import QUANTITIES, MadridYear
 from cluster.spark.pipeline.rounds import Pipeline
-from tests.unit.readings.madrid_support import REAL
+from tests.support.inputs.madrid import REAL
 
 HOURS = ", ".join(f"CASE WHEN V{hour:02} = 'V' THEN H{hour:02}::DOUBLE END" for hour in range(1, 25))
 DAYS = f"""

@@ -26,13 +26,15 @@ from cluster.config import load_config
 from cluster.errors import KittiwakeError
 from cluster.output.reader import open_log
 from cluster.wire.results import DERIVED_ATTRIBUTE
-from tests import manual
-from tests.edge_broker import edge_config
-from tests.outside import needs_programs
 from tests.spark.clusters import Installation
-from tests.spark.pipeline_oracle import assert_equals_batch_run
-from tests.spark.support import MEASURES, PATIENCE_S, aggregates, children, copied, eventually, is_gone, logged, query
-from tests.unit.actors.pipeline_support import dashboard_rows
+from tests.spark.support import MEASURES, aggregates, copied, logged, query
+from tests.support import manual
+from tests.support.brokers.edge import edge_config
+from tests.support.metrics.pipeline_dashboard import dashboard_rows
+from tests.support.output.pipeline_oracle import assert_equals_batch_run, eventually
+from tests.support.outside import needs_programs
+from tests.support.processes import children, is_gone
+from tests.support.waiting import PATIENCE_S, deadline
 
 pytestmark = pytest.mark.slow
 
@@ -157,7 +159,7 @@ async def reach(folder, aim):
         return max(one.name for one in folder.glob(f"lake/{aim}/_delta_log/[0-9]*.json"))
 
     before = latest()
-    async with asyncio.timeout(PATIENCE_S):
+    async with deadline():
         while latest() == before:
             await asyncio.sleep(0.01)
 

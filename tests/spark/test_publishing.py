@@ -17,10 +17,10 @@ from cluster.spark import follow, number, read, text
 from cluster.spark.jobs.readings import ReadingColumns
 from cluster.spark.jobs.readings import readings as readings_in
 from cluster.spark.publishing import publish_rows
-from tests.edge_broker import edge_broker
 from tests.spark.query import finish, forget_last_batch
-from tests.spark.rows import append, readings
-from tests.unit.conversation import conversation
+from tests.support.brokers.edge import edge_broker
+from tests.support.conversation import conversation
+from tests.support.output.rows import append, readings
 
 
 def published(directory: Path, action) -> list[dict]:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from pyspark.sql import DataFrame, SparkSession
 
-from tests.selection import slow
+from tests.support.selection import slow
 
 Query = Callable[[DataFrame, str], DataFrame]
 """Builds a query from a DataFrame and the name of its temporary view."""

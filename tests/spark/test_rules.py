@@ -8,8 +8,8 @@ from cluster.folding.keys import key_values
 from cluster.folding.query_parser import parse_query
 from cluster.readings import open_readings
 from tests.spark.rules import DAY_S, compared, prove
-from tests.unit.folding.replay import SECOND, arrival_of
-from tests.unit.readings.madrid_support import REAL
+from tests.support.inputs.madrid import REAL
+from tests.support.rules.replay import SECOND, arrival_of
 
 
 @pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")

@@ -11,12 +11,12 @@ import pytest
 from actors.storage.output_storage import open_storage, output_location
 from cluster.config import load_config
 from cluster.output.disk import open_disk
-from tests.properties.output_support import START_US, Story
 from tests.spark import query
 from tests.spark.jobs_support import CITY, ROWS
-from tests.unit.output.store.crashes_support import append, seal, take_over
-from tests.unit.output.store.s3_support import config_file, no_ambient_credentials  # noqa: F401
-from tests.written_rows import write_rows
+from tests.support.output.records import START_US, Story
+from tests.support.output.s3 import config_file, no_ambient_credentials  # noqa: F401
+from tests.support.output.store import append, seal, take_over
+from tests.support.output.written_rows import write_rows
 
 
 def publications(frame):

@@ -14,10 +14,10 @@ from cluster.output.reader import open_log
 from cluster.reading_time import reading_time_s
 from cluster.spark import number, read, text
 from cluster.spark.jobs.readings import ReadingColumns, readings
-from tests.http.site import api_of
-from tests.properties.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
 from tests.spark.support import ACCEPTED_S, plain, write
-from tests.unit.support import CASES, NOW
+from tests.support.brokers.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
+from tests.support.inputs.publications import CASES, NOW
+from tests.support.web.http_api import api_of
 
 
 def test_every_way_in_gives_the_same_readings(spark: SparkSession, tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ from cluster.output.manifest import Claim
 from cluster.output.rows import Row
 from cluster.output.slot_writer import SlotWriter
 from cluster.wire.columns import UINT32, pack
-from tests.unit.views import view
+from tests.support.cluster.views import view
 
 CONFIG = Config(output=OutputSettings(path="output", all=True))
 ACCESS = Peer(ACCESS_POINT, 0)

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from cluster import connect
 from cluster.config import ClientLimits, Flow, MqttSettings
-from tests.unit.actors.runtime.shells_support import sockets
+from tests.support.brokers.shells import sockets
 
 Result = TypeVar("Result")
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.outside import SHARED, needs_folder
 from tests.suites import paho, sequences
 from tests.suites.broker import with_broker
 from tests.suites.differences import reason_for
+from tests.support.outside import SHARED, needs_folder
 
 SEQUENCES = SHARED / "cases" / "mqtt-sequences" / "mosquitto"
 

@@ -39,8 +39,8 @@ from cluster.messages import (
 from cluster.view import View, first_view
 from cluster.view.routing import exit_point_of
 from cluster.wire.columns import UINT32, cut, pack, unpack
-from tests.unit.support import publications
-from tests.unit.views import grid_view, prepare
+from tests.support.cluster.views import grid_view, prepare
+from tests.support.inputs.publications import publications
 
 EDGE = Peer(CONNECTION_POINT, 0)
 OTHER_EDGE = Peer(CONNECTION_POINT, 3)

@@ -39,7 +39,7 @@ from cluster.messages import (
     Switch,
 )
 from cluster.view import View, key_group
-from tests.unit.views import prepare, view
+from tests.support.cluster.views import prepare, view
 
 CP0, CP3, CP5 = (Peer(CONNECTION_POINT, slot) for slot in (0, 3, 5))
 M0, M1, M2 = (Peer(MATCHER, slot) for slot in range(3))

@@ -16,7 +16,7 @@ from cluster.config import STOP_SWAP_STOPS
 from cluster.errors import KittiwakeError
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 
 class Coordinator:

@@ -5,7 +5,7 @@ import msgspec
 from cluster.coordinator.stored_state import Operation, Step
 from cluster.messages.documents import ClusterStatus, OperationStatus, StepStatus, WhyAnswer
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 
 def test_an_operation_declares_the_fields_that_are_stored():

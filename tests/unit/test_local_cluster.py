@@ -20,7 +20,7 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 MANY = Layers(connection_points=2, access_points=2, matchers=3, exit_points=2)
 SMALL_FLOW = Flow(publish_window=64, queue_messages=50, receive_window=1000)

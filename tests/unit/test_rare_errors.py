@@ -24,11 +24,11 @@ from cluster.readings.tabular import CsvFile
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader
-from tests.index_check import check_index
-from tests.unit.client.support import serving
-from tests.unit.client_broker import Behaviour
-from tests.unit.conversation import conversation
-from tests.unit.readings.madrid_support import HEADER, STATIONS, row, write
+from tests.support.clients.scripted_broker import Behaviour
+from tests.support.clients.server import serving
+from tests.support.cluster.index_check import check_index
+from tests.support.conversation import conversation
+from tests.support.inputs.madrid import HEADER, STATIONS, row, write
 
 # Readings --------------------------------------------------------------------------------------------------------
 

@@ -6,8 +6,8 @@ import pytest
 
 from actors.sinks.messages import time_of
 from cluster.readings.reading import ReadingColumns, readings_of
-from tests.unit.actors.sinks.harness import notification
-from tests.unit.support import CASES, NOW
+from tests.support.inputs.publications import CASES, NOW
+from tests.support.sinks import notification
 
 
 @pytest.mark.parametrize(("attributes", "age_s"), CASES)

@@ -8,8 +8,8 @@ from cluster.config import config_from
 from cluster.readings import CityGenerator
 from cluster.readings.generator import READINGS_AN_HOUR
 from cluster.testing import LocalCluster
-from tests.web.browser import served
-from tests.web.support import write
+from tests.support.web.browser import served
+from tests.support.web.history import write
 
 LARO = list(CityGenerator(57 * READINGS_AN_HOUR))
 

@@ -5,7 +5,7 @@ import inspect
 
 import pytest
 
-from tests.web.browser import CHROMIUM, chromium
+from tests.support.web.browser import CHROMIUM, chromium
 
 TEST_S = 300
 

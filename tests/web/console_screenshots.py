@@ -26,8 +26,8 @@ from actors.web.site import Site
 from cluster import connect
 from cluster.config import config_from
 from cluster.readings import CityGenerator
-from tests.unit.actors.sinks.harness import publish as publish_to
-from tests.web.browser import accessibility_findings, chromium, opened, served
+from tests.support.sinks import publish as publish_to
+from tests.support.web.browser import accessibility_findings, chromium, opened, served
 from tests.web.fleet_site import WARM, truck
 from tests.web.screenshots import FOLDER as MANUAL
 from tests.web.support import BOSS, fleet_with_a_past

@@ -20,12 +20,12 @@ from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
-from tests.edge_broker import edge_broker
-from tests.unit.actors.edge.support import reporting
-from tests.waiting import PATIENCE_S
+from tests.support.brokers.edge import edge_broker
+from tests.support.brokers.edge_commands import reporting
+from tests.support.output.written_rows import write_rows
+from tests.support.waiting import deadline
+from tests.support.web.browser import served
 from tests.web import fleet_site
-from tests.web.browser import served
-from tests.written_rows import write_rows
 
 
 @dataclass
@@ -47,7 +47,7 @@ class ServedConsole:
 
     async def ask_until(self, name, holds, /, token=None, **body):
         """Repeat a request until its answer satisfies the predicate."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with deadline():
             while not holds(answer := await self.ask(name, token=token, **body)):
                 await asyncio.sleep(0.02)
         return answer

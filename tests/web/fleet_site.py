@@ -14,8 +14,8 @@ from actors.web.history import follower
 from actors.web.site import Site
 from cluster.client import connect
 from cluster.users.secrets import stored_secret
-from tests.edge_broker import edge_broker
-from tests.web.browser import served
+from tests.support.brokers.edge import edge_broker
+from tests.support.web.browser import served
 
 ROLES = {
     "customer": {"receive": 'customer == "{user}"', "past": "all"},

@@ -13,9 +13,9 @@ from pathlib import Path
 from PIL import Image
 
 from cluster.readings.generator import READINGS_AN_HOUR
-from tests.web.browser import chromium, opened
+from tests.support.web.browser import chromium, opened
+from tests.support.web.demo import staying_demo
 from tests.web.city_support import LARO, city
-from tests.web.demo import staying_demo
 
 FOLDER = Path(__file__).parents[2] / "actors" / "web" / "screenshots"
 PHONE = {"width": 390, "height": 844, "device_scale_factor": 2, "is_mobile": True, "has_touch": True}

@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 import contextlib
 import time
@@ -8,16 +8,15 @@ import yaml
 from playwright.async_api import expect
 
 from actors.storage.users_file import write_users
-from cluster.config import config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.users.secrets import stored_secret
 from cluster.wire.content import payload_attributes
-from tests.unit.actors.sinks.harness import Receiver
-from tests.web.browser import accessibility_findings
+from tests.support.output.written_rows import write_rows
+from tests.support.sinks import Receiver
+from tests.support.web.browser import accessibility_findings
 from tests.web.console_site import fleet_console_of
 from tests.web.fleet_site import truck
-from tests.written_rows import write_rows
 
 
 def set_users(folder, receive="all", **boss):
@@ -107,30 +106,6 @@ def store(folder, readings, publisher="bridge", slot=0):
 
 def message(topic, payload, **attributes):
     return {**payload_attributes(payload, 1, False, 4096), "topic": topic, **attributes}
-
-
-START = 1_483_228_800
-
-ACCEPTED_US = 1_700_000_000_000_000
-
-
-def config_of(folder):
-    web = {"readings": {"timezone": "Europe/Madrid"}}
-    return config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "web": web})
-
-
-def reading(seconds, no2, station="Retiro", **others):
-    return {"station": station, "time": START + seconds, "no2": no2, "lat": 40.4, "lon": -3.7, **others}
-
-
-def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city"):
-    rows = [Row(0, 1, publisher, 1, 1, None, accepted_us, accepted_us, one, [], []) for one in readings]
-    write_rows(LocalDisk(folder / "output"), slot, rows)
-
-
-async def values(history, days=7, quantity="no2"):
-    await history.catch_up()
-    return [point.value for point in (await history.chart("Retiro", quantity, days)).points]
 
 
 STORED = {"output": {"path": "output", "all": True, "segment_age_s": 0.05}}

@@ -15,7 +15,7 @@ from actors.web.site import Site
 from cluster.config import config_from
 from cluster.readings.generator import READINGS_AN_HOUR
 from cluster.testing import LocalCluster
-from tests.web.browser import accessibility_findings, opened
+from tests.support.web.browser import accessibility_findings, opened
 from tests.web.city_support import FITS, LARO, MARKERS, city
 
 FOCUS_SHOWS = "getComputedStyle(document.activeElement).outlineStyle === 'solid'"

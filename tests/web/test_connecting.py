@@ -9,7 +9,7 @@ from actors import connecting
 from actors.listener.certificate_files import read_certificate
 from cluster.config import TlsFiles, config_from
 from cluster.errors import KittiwakeError
-from tests.unit.client.certificates import Authority
+from tests.support.users.certificates import Authority
 
 
 @pytest.fixture

@@ -21,10 +21,10 @@ from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_password, stored_secret
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
+from tests.support.output.written_rows import write_rows
 from tests.web.console_site import console_of
 from tests.web.support import set_users
-from tests.written_rows import write_rows
 
 REQUESTS = ("about", "status", "overview", "size", "clients", "try", "listen", "find", "why")
 REQUESTS += ("health", "sinks", "sink-test", "sink-resend", "logout")

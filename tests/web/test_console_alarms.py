@@ -19,9 +19,9 @@ from cluster.errors import ConnectionLostError, KittiwakeError
 from cluster.wire.frames import Facts
 from cluster.wire.results import ACKNOWLEDGER, KEY_PREFIX, fact_attributes
 from cluster.wire.retention import REMOVALS_FILTER
-from tests.edge_broker import edge_broker
+from tests.support.brokers.edge import edge_broker
+from tests.support.web.browser import opened
 from tests.web import fleet_site
-from tests.web.browser import opened
 from tests.web.fleet_site import WARM, fleet_of, set_users, truck
 from tests.web.support import check_screen
 

@@ -17,10 +17,10 @@ from cluster import health
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError
 from cluster.pipeline_status import PipelineReport, TableStatus
-from tests.unit.actors.sinks.harness import Receiver, publish
-from tests.unit.uplink.machine_support import Site
-from tests.waiting import until
-from tests.web.browser import opened
+from tests.support.cluster.uplink import Site
+from tests.support.sinks import Receiver, publish
+from tests.support.waiting import until
+from tests.support.web.browser import opened
 from tests.web.console_site import fleet_console_of
 from tests.web.fleet_site import set_users, truck
 from tests.web.support import BOSS, HOSTILE, check_screen, log_in, press

@@ -8,8 +8,8 @@ from playwright.async_api import expect
 from actors.web.console.key import new_key
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import PublishPacket
-from tests.unit.mqtt.device import Device
-from tests.web.browser import opened
+from tests.support.mqtt.device import Device
+from tests.support.web.browser import opened
 from tests.web.console_site import console_of
 from tests.web.fleet_site import fleet_of, truck
 from tests.web.support import HOSTILE, check_screen, press, set_users, tab_to

@@ -4,9 +4,9 @@ import pytest
 from playwright.async_api import expect
 
 from cluster import health
-from tests.unit.actors.sinks.harness import publish
-from tests.waiting import until
-from tests.web.browser import opened
+from tests.support.sinks import publish
+from tests.support.waiting import until
+from tests.support.web.browser import opened
 from tests.web.fleet_site import WARM, truck
 from tests.web.support import BOSS, check_screen, fleet_with_a_past, log_in
 

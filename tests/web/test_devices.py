@@ -12,10 +12,10 @@ from cluster.client import connect
 from cluster.config import config_from
 from cluster.mqtt.packets import PubackPacket, PublishPacket
 from cluster.testing import LocalCluster
-from tests.edge_broker import edge_broker
-from tests.unit.actors.uplink.gateway_support import gateway
-from tests.unit.mqtt.device import Device
-from tests.web.browser import served
+from tests.support.brokers.edge import edge_broker
+from tests.support.brokers.gateway import gateway
+from tests.support.mqtt.device import Device
+from tests.support.web.browser import served
 from tests.web.console_site import ServedConsole, console_of
 from tests.web.fleet_site import set_users
 from tests.web.support import message, store

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from tests.web.browser import chromium, opened
+from tests.support.web.browser import chromium, opened
 from tests.web.console_site import console_of
 from tests.web.support import HOSTILE, check_screen, message, store
 

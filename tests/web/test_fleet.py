@@ -17,13 +17,14 @@ from actors.web.history.timelines import Timeline
 from actors.web.portal.series import Bounds, Measurement, StationSeries
 from cluster.config import config_from
 from cluster.readings.limits import limits_from
-from tests.manual import blocks
-from tests.manual import page as manual_page
+from tests.support.manual import blocks
+from tests.support.manual import page as manual_page
+from tests.support.web.browser import accessibility_findings, opened
+from tests.support.web.history import config_of, reading, write
 from tests.web import trucks
-from tests.web.browser import accessibility_findings, opened
 from tests.web.city_support import FITS, city
 from tests.web.fleet_site import fleet_of, json_when, truck
-from tests.web.support import STORED, config_of, reading, write
+from tests.web.support import STORED
 
 HOUR_MS, DAY_MS = index.HOUR_MS, index.DAY_MS
 DOOR = Timeline("state", "door", "a")

@@ -26,8 +26,8 @@ from actors.web.site import Site
 from cluster.output.rows import Row, table_of
 from cluster.readings.reading import Reading
 from cluster.testing import LocalCluster
-from tests.web.browser import served
-from tests.web.support import ACCEPTED_US, START, config_of, reading, values, write
+from tests.support.web.browser import served
+from tests.support.web.history import ACCEPTED_US, START, config_of, reading, values, write
 
 HOUR, DAY = 3_600, 86_400
 

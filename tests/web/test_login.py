@@ -11,11 +11,12 @@ from actors.web import sessions, visitors
 from actors.web.history import index
 from actors.web.history.index import HOUR_MS, NewReadings, Point
 from cluster.users.secrets import stored_secret
-from tests.live.processes import eventually
-from tests.unit.users import tokens_support as tokens
-from tests.web.browser import accessibility_findings, opened
+from tests.support.processes import eventually
+from tests.support.users import tokens
+from tests.support.web.browser import accessibility_findings, opened
+from tests.support.web.history import write
 from tests.web.fleet_site import ROLES, WARM, fleet_of, json_when, set_users, truck
-from tests.web.support import STORED, asking, frame_with, refusal, stations_become, write
+from tests.web.support import STORED, asking, frame_with, refusal, stations_become
 from tests.web.trucks import SINGLE
 
 MARKUP = "<img src=x onerror=alert(1)>"

@@ -11,8 +11,8 @@ import aiohttp
 import pytest
 from playwright.async_api import expect
 
+from tests.support.web.browser import accessibility_findings, opened
 from tests.web import trucks
-from tests.web.browser import accessibility_findings, opened
 from tests.web.city_support import FITS, MARKERS, city
 from tests.web.fleet_site import json_when
 

@@ -6,7 +6,7 @@ import copy
 import pytest
 
 from actors.web.console.overview import cluster_screen, sample_of
-from tests.edge_broker import edge_broker
+from tests.support.brokers.edge import edge_broker
 
 BATCH = 149
 

@@ -23,9 +23,10 @@ from actors.web.site import Site
 from cluster.config import WebSettings, config_from, load_config
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
-from tests.live.processes import COMMAND, eventually
-from tests.web.browser import served
-from tests.web.support import asking, frame_with, reading, refusal, stations_become, write
+from tests.support.processes import COMMAND, eventually
+from tests.support.web.browser import served
+from tests.support.web.history import reading, write
+from tests.web.support import asking, frame_with, refusal, stations_become
 
 VENDORED = files.FOLDER / "vendor"
 
@@ -208,7 +209,7 @@ async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends
     trusting = write_certificate(tmp_path)
     (tmp_path / "web.yaml").write_text("web: {tls: {certificate: server.pem, key: server.key}}")
     pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
-    processes = [await asyncio.create_subprocess_exec(sys.executable, "-m", "tests.served", **pipes)]
+    processes = [await asyncio.create_subprocess_exec(sys.executable, "-m", "tests.support.brokers.served", **pipes)]
     try:
         address = (await processes[0].stdout.readline()).decode().strip()
         for arguments in (

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from playwright.async_api import expect
 
-from tests.web.browser import chromium, opened
+from tests.support.web.browser import chromium, opened
 from tests.web.city_support import city
 
 SINGLE = {"set": "Cold chain", "quantity": "temp", "averaging": "reading", "unit": "°C"}

@@ -15,8 +15,8 @@ import tempfile
 from pathlib import Path
 
 from cluster.readings.madrid import MadridYear
-from tests.ngsi.serving import endpoint
 from tests.ngsi.support import processes
+from tests.support.web.ngsi import endpoint
 
 HERE = Path(__file__).parent
 LIMIT = 30

@@ -18,7 +18,7 @@ from cluster.messages import (
     Tick,
 )
 from tests.sim.references import CheckedAssembly
-from tests.unit.users.tokens_support import NOW_S
+from tests.support.users.tokens import NOW_S
 
 TICK_S = 0.2
 READ_BYTES = 4096

@@ -8,7 +8,7 @@ from math import inf
 from cluster.users.document import Limits, Role, User, UsersDocument
 from cluster.users.secrets import stored_secret
 from cluster.users.tokens import Tokens
-from tests.unit.users.tokens_support import ISSUER, keys, public
+from tests.support.users.tokens import ISSUER, keys, public
 
 PASSWORD = "made"
 _SECRETS = (str(stored_secret(PASSWORD)),)

@@ -27,7 +27,7 @@ from tests.sim.combined.programs import Publisher, Reader
 from tests.sim.combined.roles import PASSWORD, PUBLISHING, RATES, RECEIVING, Edition, History, Login, Rights
 from tests.sim.combined.splitting import RULES, SplitDevice, SplitLedger, SplitSubscriber
 from tests.sim.processes import SharingAssembly
-from tests.unit.users.tokens_support import token
+from tests.support.users.tokens import token
 
 PATIENCE_S = 90
 """Simulated time within which all required messages must arrive."""

@@ -3,7 +3,7 @@
 import signal
 
 from actors import child_process
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 
 @conversation

@@ -25,8 +25,8 @@ from cluster.payloads import formats, reader
 from cluster.payloads.flattening import Collector, flattened
 from cluster.testing import LocalCluster
 from cluster.users import payload_binding
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.device import Device
+from tests.support.conversation import conversation
+from tests.support.mqtt.device import Device
 
 
 def test_the_packer_stops_at_a_long_prefix_and_far_beyond_the_limit():

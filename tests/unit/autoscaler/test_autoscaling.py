@@ -30,8 +30,8 @@ from cluster.admin import Admin
 from cluster.config import Config, Layers, load_config
 from cluster.errors import ConfigError
 from cluster.messages import MATCHER, Answer, Instruction, OperatorRequest, Status, StatusRequest
-from tests.unit.autoscaling import layer, policy, seen
-from tests.unit.control import Control, layers
+from tests.support.autoscaling import layer, policy, seen
+from tests.support.cluster.coordinator import Control, layers
 
 CONFIGS = Path(__file__).parents[3] / "configs"
 

@@ -11,7 +11,7 @@ from autoscaler.inputs.signals import BUCKETS, DELAY_BOUNDS_MS, added, share_abo
 from autoscaler.policy import Objective
 from autoscaler.stages.burn import Level, Watch
 from cluster.metrics.histogram import quantile
-from tests.unit.autoscaling import histogram, seen
+from tests.support.autoscaling import histogram, seen
 
 
 def watch(**parts: Any) -> Watch:

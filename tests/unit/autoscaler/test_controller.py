@@ -16,9 +16,9 @@ from autoscaler.grid import Grid
 from autoscaler.inputs.signals import Signals
 from autoscaler.policy import ScalingPolicy
 from autoscaler.stages.effectiveness import Block
-from tests import manual
-from tests.selection import slow
-from tests.unit.autoscaling import Knowing, decider, histogram, layer, policy, seen
+from tests.support import manual
+from tests.support.autoscaling import Knowing, decider, histogram, layer, policy, seen
+from tests.support.selection import slow
 
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9})
 CALM = seen({"matcher": 2}, busy={"matcher": 0.5})

@@ -10,7 +10,7 @@ import pytest
 
 from autoscaler.decision import Decision, LayerDecision
 from autoscaler.inputs.signals import NodeSignals, Signals
-from tests.unit.autoscaling import Foreseeing, Knowing, decider, histogram, layer, policy, seen, targets
+from tests.support.autoscaling import Foreseeing, Knowing, decider, histogram, layer, policy, seen, targets
 
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9})
 IDLE = seen({"matcher": 4}, busy={"matcher": 0.1})
@@ -70,7 +70,7 @@ def test_a_target_that_is_near_enough_is_left_alone() -> None:
 
 def test_a_step_is_no_matter_of_tolerance() -> None:
     section = layer({"type": "split_merge", "split_above_ms": 4, "merge_below_ms": 1, "window_n": 1, "min_window_s": 1})
-    from tests.unit.autoscaling import spread
+    from tests.support.autoscaling import spread
 
     made = decider(policy(layers={"matcher": section | {"max_replicas": 20}}))
     row = seen({"matcher": 15}, match={"matcher": spread(5, 9)}, partitions=15)

@@ -11,7 +11,7 @@ from autoscaler.controller import Controller, Memory
 from autoscaler.decider import Decider
 from autoscaler.decision import Decision, LayerDecision
 from autoscaler.inputs.signals import Signals
-from tests.unit.autoscaling import decider, layer, policy, seen
+from tests.support.autoscaling import decider, layer, policy, seen
 
 GUARDS = {"warmup_s": 0, "min_gain": 0.1, "block_s": 100}
 

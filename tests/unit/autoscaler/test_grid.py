@@ -12,7 +12,7 @@ from autoscaler.explain import document, text_of
 from autoscaler.grid import Bounds, Grid, Work, efficient_grids
 from autoscaler.inputs.history import History
 from autoscaler.policy_check import contradictions
-from tests.unit.autoscaling import Knowing, Unknowing, decider, layer, policy, seen, spread
+from tests.support.autoscaling import Knowing, Unknowing, decider, layer, policy, seen, spread
 
 USE = {"type": "utilization", "target": 0.6, "min": 0.4, "max": 0.75}
 MEMORY = {"type": "memory", "target_per_replica": 1000}

@@ -13,7 +13,7 @@ from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals
 from autoscaler.policy import Guards
 from autoscaler.stages.guards import free_cores
 from autoscaler.stages.triggers import Scene
-from tests.unit.autoscaling import Knowing, Unknowing, decider, layer, policy, seen
+from tests.support.autoscaling import Knowing, Unknowing, decider, layer, policy, seen
 
 OFF: dict[str, Any] = {
     "warmup_s": 0,

@@ -11,7 +11,7 @@ from autoscaler.decision import Decision
 from autoscaler.explain import document, nodes_document, text_of
 from autoscaler.inputs.signals import NodeSignals
 from autoscaler.nodes import RAY_TIMEOUT_S, Demand, Fleet, FleetNode, NodePlanner, Reclaim, Release
-from tests.unit.autoscaling import Foreseeing, Unknowing, layer, policy, seen
+from tests.support.autoscaling import Foreseeing, Unknowing, layer, policy, seen
 
 WINDOW_S = 20
 OTHERS = 4

@@ -16,7 +16,7 @@ from autoscaler.policy_file import PolicyFileError, json_schema, load_policy, po
 from autoscaler.summary import summary
 from cluster.errors import ConfigError
 from cluster.helpers.yaml_lines import FILE_BYTES, NODES
-from tests import manual
+from tests.support import manual
 
 CONFIGS = Path(__file__).parents[3] / "configs"
 READY = ("autoscaler.yaml", "latency-first.yaml", "cost-first.yaml", "cupus.yaml")

@@ -10,7 +10,7 @@ import pytest
 from autoscaler.decision import Decision, LayerDecision, Prediction, Sizing
 from autoscaler.policy import Disruption
 from autoscaler.stages.guards import Floor, affordable
-from tests.unit.autoscaling import Unknowing, decider, layer, policy, seen
+from tests.support.autoscaling import Unknowing, decider, layer, policy, seen
 
 RATIO = {"type": "ratio", "of": "matcher", "one_per": 4}
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9, "exit_point": 0.4}, publications_per_s=100.0, held={"matcher": 1})

@@ -14,7 +14,7 @@ from autoscaler.inputs.signals import Signals, Spread
 from autoscaler.policy import LayerPolicy
 from autoscaler.stages.burn import Level
 from autoscaler.stages.triggers import Scene, propose
-from tests.unit.autoscaling import Knowing, Unknowing, layer, seen, spread
+from tests.support.autoscaling import Knowing, Unknowing, layer, seen, spread
 
 CALM = Level(None, 0.0, 0.0, 1.0, 10.0, False, False)
 BURNING = Level("fast", 12.0, 3.0, -2.0, 150.0, True, False)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from bench import walkers
 from cluster.testing import LocalCluster
+from tests.support.conversation import conversation
 from tests.unit.connection_point.subscribing.support import sent_changes
-from tests.unit.conversation import conversation
 
 
 @conversation

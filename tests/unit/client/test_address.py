@@ -11,8 +11,8 @@ import pytest
 from cluster.client import address
 from cluster.client.address import TcpConnector, plain_ways
 from cluster.client.tls import Tls, TlsError
-from tests.unit.client.certificates import Authority
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.users.certificates import Authority
 
 
 @conversation

@@ -19,8 +19,8 @@ from cluster.client.client import Client
 from cluster.client.source import Source
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, RejectedError
 from cluster.wire import frames
-from tests.unit.client.support import serving
-from tests.unit.client_broker import Behaviour, Broker
+from tests.support.clients.scripted_broker import Behaviour, Broker
+from tests.support.clients.server import serving
 
 
 def test_the_whole_life_of_a_client() -> None:

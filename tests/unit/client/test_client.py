@@ -24,7 +24,7 @@ from cluster.errors import (
 )
 from cluster.language import F, parse
 from cluster.wire import frames
-from tests.unit.client_broker import Behaviour, Broker, encode, run
+from tests.support.clients.scripted_broker import Behaviour, Broker, encode, run
 
 
 async def cancelled(task: asyncio.Task[Any]) -> None:

@@ -8,7 +8,7 @@ import random
 
 from cluster.client import Client
 from cluster.client.core.backoff import FAILOVER_DELAY_S, FAILOVER_S, Backoff
-from tests.unit.client_broker import Behaviour, Broker, run
+from tests.support.clients.scripted_broker import Behaviour, Broker, run
 
 
 def attempts(lasted_s, code="", first_s=0.05):

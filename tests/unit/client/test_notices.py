@@ -10,8 +10,8 @@ import pytest
 from cluster.client.address import ProtocolFactory
 from cluster.testing import LocalCluster
 from cluster.wire import frames
-from tests.unit.client_broker import Broker, run
-from tests.waiting import until
+from tests.support.clients.scripted_broker import Broker, run
+from tests.support.waiting import until
 
 
 def test_a_lost_connection_is_told_once_and_its_return(caplog: pytest.LogCaptureFixture) -> None:

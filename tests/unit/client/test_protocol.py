@@ -35,8 +35,8 @@ from cluster.wire.frames import (
     Refused,
     Welcome,
 )
-from tests.unit.client.support import WELCOME_BACK, decoded
-from tests.unit.client_broker import notify_frame, split
+from tests.support.clients.scripted_broker import notify_frame, split
+from tests.support.clients.server import WELCOME_BACK, decoded
 
 WELCOME = Welcome(frames.VERSION, 1, 1000, 100, 10_000, 4096, 256, 1000, 10)
 

@@ -11,9 +11,9 @@ from cluster.client.core.protocol import LOGIN_RETRIES
 from cluster.errors import ConnectionLostError
 from cluster.testing import LocalCluster, local_cluster
 from cluster.wire import frames
-from tests.unit.client.support import QUICK, greeted
-from tests.unit.client_broker import Behaviour, Broker, run
-from tests.unit.users.tokens_support import ISSUER, NOW_S, keys, public, token
+from tests.support.clients.scripted_broker import Behaviour, Broker, run
+from tests.support.clients.server import QUICK, greeted
+from tests.support.users.tokens import ISSUER, NOW_S, keys, public, token
 
 
 class Clock:

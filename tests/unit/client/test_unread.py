@@ -25,8 +25,8 @@ from cluster.errors import ConfigError
 from cluster.testing import LocalCluster
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Done, Held, SetAside
-from tests.unit.client.support import WELCOME_BACK, decoded
-from tests.unit.client_broker import notify_frame
+from tests.support.clients.scripted_broker import notify_frame
+from tests.support.clients.server import WELCOME_BACK, decoded
 
 WINDOW = 64
 KEPT = KEPT_WINDOWS * WINDOW

@@ -16,7 +16,7 @@ import cluster.client
 from actors.cli import main
 from actors.startup.run_files import RunFile, write_run_file
 from cluster.config import ClientPort, Config
-from tests.unit.cli_broker import FakeBroker
+from tests.support.clients.fake_broker import FakeBroker
 
 Start = Callable[..., Config]
 

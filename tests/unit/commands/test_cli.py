@@ -35,8 +35,8 @@ from actors.status_text import changes, lost_members
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
-from tests.unit.cli_broker import FakeBroker
-from tests.unit.commands.cli_support import ABORTED, LOST, OPERATION, RUNNING, STATUS, broker, interrupt, kittiwake
+from tests.support.clients.cli import ABORTED, LOST, OPERATION, RUNNING, STATUS, broker, interrupt, kittiwake
+from tests.support.clients.fake_broker import FakeBroker
 
 __all__ = ["broker"]
 

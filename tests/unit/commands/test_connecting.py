@@ -20,8 +20,8 @@ from actors.startup import progress
 from cluster.client import connect
 from cluster.client.address import trouble_of
 from cluster.errors import ConnectionLostError
-from tests.unit.cli_broker import FakeBroker
-from tests.unit.commands.cli_support import broker, kittiwake
+from tests.support.clients.cli import broker, kittiwake
+from tests.support.clients.fake_broker import FakeBroker
 
 __all__ = ["broker"]
 

@@ -12,7 +12,7 @@ from actors.cli import main
 from actors.commands.context import follow_context
 from actors.commands.why import describe
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from cluster.config import ClientPort, Config, TlsFiles
 from cluster.errors import KittiwakeError
 from cluster.language import parse
 from cluster.readings import CityGenerator, ReadingsError
-from tests.unit.cli_broker import FakeBroker
+from tests.support.clients.fake_broker import FakeBroker
 
 COUNT = 3_000
 INTERESTS = (

@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from actors import process_table
-from tests.manual import ROOT
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.manual import ROOT
 
 LIKE_MACOS = """
 import mmap, os, select, socket

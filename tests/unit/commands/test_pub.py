@@ -14,12 +14,12 @@ from click.testing import CliRunner, Result
 
 import cluster.client
 from actors.cli import main
-from tests.unit.cli_broker import FakeBroker
+from tests.support.clients.fake_broker import FakeBroker
 
 AT_A_TERMINAL = """
 import cluster.client
 from actors.cli import main
-from tests.unit.cli_broker import FakeBroker
+from tests.support.clients.fake_broker import FakeBroker
 
 broker = FakeBroker(reject=lambda attributes: print("taken", attributes, flush=True))
 cluster.client.connect = broker.connect

@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 
 import cluster.client
 from actors.cli import main
-from tests.unit.cli_broker import FakeBroker
+from tests.support.clients.fake_broker import FakeBroker
 
 FAST = "1e12"
 

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from tests.unit.folding.cases import MIDNIGHT_S
+from tests.support.rules.cases import MIDNIGHT_S
 
 
 @pytest.fixture

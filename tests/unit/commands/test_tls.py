@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.commands.cli_support import kittiwake
+from tests.support.clients.cli import kittiwake
 
 
 def handshake(folder: Path, host: str, *, trusts: bool = True, ciphers: str = "") -> None:

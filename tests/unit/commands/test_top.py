@@ -31,8 +31,8 @@ from autoscaler.grid import Grid
 from cluster.admin import Admin
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, MATCHER
-from tests.unit.commands.cli_support import ABORTED, OPERATION, RUNNING
-from tests.unit.conversation import conversation
+from tests.support.clients.cli import ABORTED, OPERATION, RUNNING
+from tests.support.conversation import conversation
 
 AT = datetime(2026, 11, 28, 12, 34, 56)
 LAYERS = {"connection_point": 1, "access_point": 1, "matcher": 3, "exit_point": 2}

@@ -22,7 +22,7 @@ from actors.commands import broker as module
 from actors.commands.broker import Incidents
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from tests.unit.commands.cli_support import LOST, STATUS, interrupt, kittiwake
+from tests.support.clients.cli import LOST, STATUS, interrupt, kittiwake
 
 PAGE = "http://127.0.0.1:7380/"
 ENDPOINTS = ["kittiwake://127.0.0.1:7400", "kittiwake://127.0.0.1:7401"]

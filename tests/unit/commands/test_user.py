@@ -15,9 +15,9 @@ from actors.commands import user_change
 from actors.storage.users_file import locked, write_users
 from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret
+from tests.support.users.cluster import UserCluster
+from tests.support.users.tokens import keys, public
 from tests.unit.commands.user_support import path, user
-from tests.unit.user_cluster import UserCluster
-from tests.unit.users.tokens_support import keys, public
 
 __all__ = ["path"]
 

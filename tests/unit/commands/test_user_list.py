@@ -11,7 +11,7 @@ from actors.commands import user_list
 from actors.storage.users_file import write_users
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
-from tests.unit.commands.cli_support import kittiwake
+from tests.support.clients.cli import kittiwake
 
 USERS = """
 roles:

@@ -20,7 +20,7 @@ from actors.cli import main
 from cluster.errors import KittiwakeError
 from cluster.language import parse
 from cluster.testing import LocalCluster
-from tests import manual
+from tests.support import manual
 
 MANUAL = manual.marked("how-to/troubleshooting.md", "why")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from tests.unit.commands.cli_support import kittiwake
+from tests.support.clients.cli import kittiwake
 
 
 @pytest.fixture

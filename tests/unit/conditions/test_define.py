@@ -11,8 +11,8 @@ from cluster.errors import ConfigError, ConnectionLostError, FilterError, Refuse
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
 from cluster.testing import LocalCluster
 from cluster.wire.results import KEY_PREFIX
-from tests.unit.conditions.helpers import COUNT, HIGH, gauge, rest, states_are, take, valid
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import COUNT, HIGH, gauge, rest, states_are, take, valid
 
 
 @conversation

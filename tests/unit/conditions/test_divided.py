@@ -22,10 +22,10 @@ from cluster.folding.query_parser import parse_query
 from cluster.messages import CONNECTION_POINT, Definition, Peer
 from cluster.messages.conditions import Part, PartReport
 from cluster.testing import LocalCluster, local_cluster
-from tests.unit.conditions.helpers import COUNT, HIGH, gauge, rest, take, valid
-from tests.unit.conversation import conversation
-from tests.unit.folding.replay import SECOND, arrival_of
-from tests.waiting import until
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import COUNT, HIGH, gauge, rest, take, valid
+from tests.support.rules.replay import SECOND, arrival_of
+from tests.support.waiting import until
 
 STATIONS = range(40)
 

@@ -7,8 +7,8 @@ import pytest
 from cluster.config import Config, FilterSettings
 from cluster.errors import FilterError
 from cluster.testing import LocalCluster
-from tests.unit.conditions.helpers import rest
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import rest
 
 
 @conversation

@@ -6,9 +6,9 @@ import pytest
 
 from cluster.errors import FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
-from tests.unit.conditions.helpers import gauge, rest, states_are, take, valid
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import gauge, rest, states_are, take, valid
 from tests.unit.conditions.permissions_support import ROLES, as_user, users
-from tests.unit.conversation import conversation
 
 SUM = "x is number then show sum(x) as x"
 READINGS = [{"district": 4, "x": 100}, {"district": 3, "x": 1}]

@@ -21,11 +21,11 @@ from cluster.users.secrets import stored_secret
 from cluster.wire.content import take_content
 from cluster.wire.frames import Facts
 from cluster.wire.results import PER_ATTRIBUTE, per_text
-from tests import manual
-from tests.properties.mqtt_world import MqttWorld
-from tests.unit.conditions.helpers import rest, valid
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.timers_support import Scripted
+from tests.support import manual
+from tests.support.conversation import conversation
+from tests.support.mqtt.scripted import Scripted
+from tests.support.mqtt.world import MqttWorld
+from tests.support.rules.conditions import rest, valid
 
 NORTH = 'farm == "north"'
 WARM = "t is number then when t > 8 per farm, shed"

@@ -14,12 +14,12 @@ from cluster.folding.query_parser import parse_query
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.messages.conditions import DeviceRetired
 from cluster.testing import LocalCluster
-from tests.unit.conditions.helpers import take, valid
+from tests.support.cluster.durable import QUICK
+from tests.support.conversation import conversation
+from tests.support.rules.cases import MODES, SimulatedCluster
+from tests.support.rules.conditions import take, valid
+from tests.support.rules.replay import SECOND, arrival_of
 from tests.unit.conditions.permissions_support import as_user, users
-from tests.unit.connection_point.durable.support import QUICK
-from tests.unit.conversation import conversation
-from tests.unit.folding.cases import MODES, SimulatedCluster
-from tests.unit.folding.replay import SECOND, arrival_of
 
 
 @pytest.mark.parametrize(

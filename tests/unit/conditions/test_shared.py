@@ -8,9 +8,9 @@ from cluster.config import Config, FoldingSettings, ValidSettings
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
 from cluster.wire.results import SHARED_ATTRIBUTE
-from tests.unit.conditions.helpers import COUNT, gauge, rest, states_are, take, valid
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.support.conversation import conversation
+from tests.support.mqtt.site import PERSISTENT, Site
+from tests.support.rules.conditions import COUNT, gauge, rest, states_are, take, valid
 
 
 def seen(one):

@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cluster.messages import COORDINATOR_PEER, Message, Rebuild, Received, Recov
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.view import View
 from cluster.wire import frames
-from tests.unit.edge import Edge, hello
+from tests.support.cluster.connection_point import Edge, hello
 
 
 def edge_for(receive: str = "all", config: Config | None = None, **limits: Any) -> Edge:

@@ -13,10 +13,10 @@ from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
 from cluster.testing import LocalCluster
 from cluster.users.document import Limits
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.many_devices_support import Fleet
-from tests.unit.mqtt.site import PERSISTENT
-from tests.waiting import take, until
+from tests.support.conversation import conversation
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.site import PERSISTENT
+from tests.support.waiting import take, until
 
 FLEET = 50_000
 READING = {"temp": 9.5, "humidity": 40, "lat": 40.4168, "lon": -3.7038, "battery": 97, "firmware": "1.2.3"}

@@ -6,8 +6,8 @@ import time
 
 from cluster.config import config_from
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
-from tests.waiting import take
+from tests.support.conversation import conversation
+from tests.support.waiting import take
 
 
 @conversation

@@ -8,8 +8,8 @@ import pytest
 from cluster.config import Config, ValidSettings
 from cluster.health import LIMIT_GAUGE, REFUSING_GAUGE
 from cluster.wire import frames
+from tests.support.cluster.connection_point import publish
 from tests.unit.connection_point.support import asked, edge_for, enter
-from tests.unit.edge import publish
 
 
 def test_subscriptions_beyond_the_role_s_limit_are_refused() -> None:

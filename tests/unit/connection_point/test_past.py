@@ -13,8 +13,8 @@ from cluster.connection_point.past import replays
 from cluster.errors import FilterError, RefusedError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
-from tests import manual
-from tests.unit.conversation import conversation
+from tests.support import manual
+from tests.support.conversation import conversation
 
 
 def stored(*, users=None, **sections):

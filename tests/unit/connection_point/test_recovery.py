@@ -39,10 +39,10 @@ from cluster.messages import (
 )
 from cluster.view.routing import access_point_of
 from cluster.wire import frames
+from tests.support.cluster.connection_point import Edge, deliver, publish, small_config
+from tests.support.cluster.views import grid_view, prepare, view
 from tests.unit.connection_point.delivery.notify_support import listening, sequences_of, tokens_of
 from tests.unit.connection_point.support import recover, resume, tell
-from tests.unit.edge import Edge, deliver, publish, small_config
-from tests.unit.views import grid_view, prepare, view
 
 AP0, AP1, EP0 = Peer(ACCESS_POINT, 0), Peer(ACCESS_POINT, 1), Peer(EXIT_POINT, 0)
 ME = (CONNECTION_POINT, 0)

@@ -10,7 +10,7 @@ from cluster.config.changes import LIVE_LIMITS
 from cluster.connection_point.durable.session import DurableSession
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 PADDING = {"text": "x" * 1000}
 

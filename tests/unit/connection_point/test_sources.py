@@ -14,8 +14,8 @@ from cluster.config import ClientLimits, Config
 from cluster.connection_point.interest import known_sources, own_sources, tracker
 from cluster.errors import FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
-from tests import manual
-from tests.unit.conversation import conversation
+from tests.support import manual
+from tests.support.conversation import conversation
 
 
 @pytest.fixture(autouse=True)

@@ -24,6 +24,8 @@ from cluster.users.secrets import parse_secret
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
+from tests.support.cluster.connection_point import NOW_US, Edge, hello
+from tests.support.users.tokens import ISSUER, keys, public, token, unsigned
 from tests.unit.connection_point.users_support import (
     EVERYBODY,
     ROLES,
@@ -35,8 +37,6 @@ from tests.unit.connection_point.users_support import (
     say,
     users,
 )
-from tests.unit.edge import NOW_US, Edge, hello
-from tests.unit.users.tokens_support import ISSUER, keys, public, token, unsigned
 
 __all__ = ["edge"]
 

@@ -13,7 +13,7 @@ from cluster.users.directory import Hook
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.users.secrets import StoredSecret, _hash, stored_secret
 from cluster.wire import frames
-from tests.unit.edge import Edge, hello
+from tests.support.cluster.connection_point import Edge, hello
 
 SECRET = "made"
 

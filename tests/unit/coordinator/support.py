@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from cluster.messages import (
 )
 from cluster.role import Role
 from cluster.view import View
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
 
 
 def kinds(instructions: list[Any]) -> list[type]:

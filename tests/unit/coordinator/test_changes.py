@@ -44,9 +44,9 @@ from cluster.messages import (
     Stop,
 )
 from cluster.view import view_of
-from tests.unit.control import BYTES, ENTRIES, Control, layers
+from tests.support.cluster.coordinator import BYTES, ENTRIES, Control, layers
+from tests.support.cluster.views import fewest_moves
 from tests.unit.coordinator.support import kinds
-from tests.unit.views import fewest_moves
 
 AP, CP, EP = Peer(ACCESS_POINT, 0), Peer(CONNECTION_POINT, 0), Peer(EXIT_POINT, 0)
 M0, M1, M2 = (Peer(MATCHER, slot) for slot in range(3))

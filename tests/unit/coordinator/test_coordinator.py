@@ -55,6 +55,7 @@ from cluster.messages import (
 )
 from cluster.role import Role
 from cluster.view import view_of
+from tests.support.cluster.views import member, prepare, view
 from tests.unit.coordinator.support import (
     CONFIG,
     INCARNATIONS,
@@ -66,7 +67,6 @@ from tests.unit.coordinator.support import (
     serving,
     started,
 )
-from tests.unit.views import member, prepare, view
 
 OPERATOR = Peer("operator", 0)
 

@@ -49,7 +49,7 @@ from cluster.messages import (
     client_key,
 )
 from cluster.view import View
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
 from tests.unit.coordinator.support import kinds, served
 
 AP, CP, EP = Peer(ACCESS_POINT, 0), Peer(CONNECTION_POINT, 0), Peer(EXIT_POINT, 0)

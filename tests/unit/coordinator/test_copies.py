@@ -23,7 +23,7 @@ from cluster.messages import (
     SpawnFailed,
 )
 from cluster.view import KEY_GROUPS
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
 
 CP, EP = Peer(CONNECTION_POINT, 0), Peer(EXIT_POINT, 0)
 M0, M1, M2, M3 = (Peer(MATCHER, slot) for slot in range(4))

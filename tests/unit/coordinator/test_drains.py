@@ -25,9 +25,9 @@ from cluster.coordinator.waves import Waves
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Send, Spawn, Tick, Witnesses
 from cluster.testing import LocalCluster
-from tests.selection import slow
-from tests.unit.autoscaling import policy, seen
-from tests.unit.conversation import conversation
+from tests.support.autoscaling import policy, seen
+from tests.support.conversation import conversation
+from tests.support.selection import slow
 
 SIZES = {"connection_point": 3, "access_point": 2, "matcher": 4, "exit_point": 2}
 STEP_MS = 100

@@ -22,7 +22,7 @@ from cluster.messages import (
     Tick,
     Witnesses,
 )
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
 
 CP0 = Peer(CONNECTION_POINT, 0)
 

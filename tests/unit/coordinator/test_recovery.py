@@ -15,7 +15,7 @@ from cluster.messages import (
     Recover,
     Send,
 )
-from tests.unit.views import view
+from tests.support.cluster.views import view
 
 M0, M1 = Peer(MATCHER, 0), Peer(MATCHER, 1)
 AP0, AP1 = Peer(ACCESS_POINT, 0), Peer(ACCESS_POINT, 1)

@@ -24,7 +24,7 @@ from cluster.messages import (
     SpawnFailed,
     Stop,
 )
-from tests.unit.control import Control
+from tests.support.cluster.coordinator import Control
 
 CP, AP, M0, EP = [Peer(layer, 0) for layer in DATA_LAYERS]
 MB = 1 << 20

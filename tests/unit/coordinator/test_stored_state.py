@@ -17,7 +17,7 @@ from cluster.coordinator.stored_state import (
 from cluster.coordinator.target import slots_of
 from cluster.messages import MATCHER
 from cluster.view import view_of
-from tests.unit.views import member, view
+from tests.support.cluster.views import member, view
 
 
 def test_a_memory_comes_back_with_its_view() -> None:

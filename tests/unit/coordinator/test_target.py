@@ -21,7 +21,7 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, EXIT_P
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import moved_groups, reassign
 from cluster.wire.columns import u16
-from tests.unit.views import fewest_moves, member, view
+from tests.support.cluster.views import fewest_moves, member, view
 
 PRESENT: Slots = {CONNECTION_POINT: [0], ACCESS_POINT: [0, 1], MATCHER: [0, 2, 5], EXIT_POINT: [3]}
 

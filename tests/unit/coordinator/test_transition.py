@@ -27,7 +27,7 @@ from cluster.messages import (
     Send,
     Settled,
 )
-from tests.unit.views import view
+from tests.support.cluster.views import view
 
 BEFORE, AFTER = view(4, matchers=(0, 1)), view(5, matchers=(0, 2))
 AP, CP, EP = Peer(ACCESS_POINT, 0), Peer(CONNECTION_POINT, 0), Peer(EXIT_POINT, 0)

@@ -16,7 +16,7 @@ from cluster.messages import (
     Users,
     UsersInForce,
 )
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
 
 FIRST, SECOND = (Peer(CONNECTION_POINT, slot) for slot in range(2))
 

@@ -28,8 +28,8 @@ from cluster.messages import (
 )
 from cluster.view import View
 from cluster.view.routing import exit_point_of
-from tests.unit.exit_point.exit_point_support import Found, result, rows_of
-from tests.unit.views import prepare, view
+from tests.support.cluster.exit_point import Found, result, rows_of
+from tests.support.cluster.views import prepare, view
 
 CLIENT = client_key(0, 1)
 HIT: Found = {0: {CLIENT: [0]}}

@@ -26,8 +26,8 @@ from cluster.messages import (
     Send,
     client_key,
 )
-from tests.unit.exit_point.exit_point_support import run
-from tests.unit.views import view
+from tests.support.cluster.exit_point import run
+from tests.support.cluster.views import view
 
 ANN, BOB = client_key(0, 1), client_key(1, 2)
 CONFIG = Config(output=OutputSettings(path="output"))

@@ -29,9 +29,9 @@ from cluster.messages import (
     StreamEnd,
     client_key,
 )
+from tests.support.cluster.exit_point import PUBLISHER, Found, run
+from tests.support.cluster.views import view
 from tests.unit.exit_point.changes_support import CLIENT, EXIT_POINTS, Bench, moving
-from tests.unit.exit_point.exit_point_support import PUBLISHER, Found, run
-from tests.unit.views import view
 
 ENDED = Send(COORDINATOR_PEER, EpochDone(2))
 MATCHERS = view(1, access_points=(0, 1), matchers=(0, 1)), view(2, access_points=(0, 1), matchers=(1, 2))

@@ -20,7 +20,7 @@ from cluster.messages import (
     Tick,
     client_key,
 )
-from tests.unit.exit_point.exit_point_support import PUBLISHER, Bench, result, run
+from tests.support.cluster.exit_point import PUBLISHER, Bench, result, run
 
 OTHER_SESSION = client_key(1, 5)
 

@@ -13,7 +13,7 @@ from cluster.output.slot_writer import SlotWriter
 from cluster.output.write_ahead import read_marks
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.sequences import Ranges
-from tests.properties.disks import Disk
+from tests.support.output.disks import Disk
 
 Key = tuple[str, int]
 

@@ -36,9 +36,9 @@ from cluster.messages import (
 )
 from cluster.messages.matched import Matched
 from cluster.wire.columns import UINT64, unpack
-from tests.unit.exit_point.exit_point_support import PUBLISHER, result, run
+from tests.support.cluster.exit_point import PUBLISHER, result, run
+from tests.support.cluster.views import view
 from tests.unit.exit_point.output_support import ANN, BOB, CONFIG, VIEW, Bench, stored, written
-from tests.unit.views import view
 
 
 def test_acceptance_times_go_back_only_with_a_clock() -> None:

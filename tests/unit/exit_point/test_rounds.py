@@ -21,10 +21,10 @@ from cluster.messages import (
     client_key,
 )
 from cluster.wire.rounds import packed
-from tests.unit.exit_point.exit_point_support import VIEW, Bench, result
+from tests.support.cluster.exit_point import VIEW, Bench, result
+from tests.support.cluster.views import prepare, view
 from tests.unit.exit_point.output_support import Bench as OutputBench
 from tests.unit.exit_point.output_support import written
-from tests.unit.views import prepare, view
 
 HERE, THERE = client_key(0, 1), client_key(1, 1)
 

@@ -20,10 +20,10 @@ from cluster.messages import (
     Send,
     Stored,
 )
+from tests.support.cluster.exit_point import PUBLISHER, result, run
+from tests.support.cluster.views import prepare, view
 from tests.unit.exit_point import changes_support as changes
-from tests.unit.exit_point.exit_point_support import PUBLISHER, result, run
 from tests.unit.exit_point.output_support import ANN, VIEW, Bench
-from tests.unit.views import prepare, view
 
 CONFIG = Config(output=OutputSettings(path="s3://city/matched"), store=StoreSettings("postgresql://db/city"))
 

@@ -1,7 +1,7 @@
 """Tests of publication runs whose acknowledgements wait for different appends to the matched output."""
 
 from cluster.messages import CONNECTION_POINT, AppendOutput, Deliver, Delivered, NotStored, Peer, Stored
-from tests.unit.exit_point.exit_point_support import PUBLISHER, result
+from tests.support.cluster.exit_point import PUBLISHER, result
 from tests.unit.exit_point.output_support import ANN, Bench, stored
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.folding.cases import MODES, Case, check, series
+from tests.support.rules.cases import MODES, Case, check, series
 
 WARM = "temp is number and mean(temp, 5m) > 8"
 EVERY_70_S = series("temp", dict.fromkeys(range(10, 1000, 70), 12), k="A")

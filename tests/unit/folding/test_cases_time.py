@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.unit.folding.cases import MIDNIGHT_S, MODES, Case, ClockStep, Outage, Reading, Stall, check, series, stamped
+from tests.support.rules.cases import MIDNIGHT_S, MODES, Case, ClockStep, Outage, Reading, Stall, check, series, stamped
 
 
 def every(step, first, last, value=12, k="A"):

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from tests.unit.conditions.helpers import take, valid
-from tests.unit.connection_point.durable.support import QUICK, gauge
-from tests.unit.folding.cases import MIDNIGHT_S, MODES, Case, Reading, SimulatedCluster, check, series
+from tests.support.cluster.durable import QUICK, gauge
+from tests.support.rules.cases import MIDNIGHT_S, MODES, Case, Reading, SimulatedCluster, check, series
+from tests.support.rules.conditions import take, valid
 
 HOUR, DAY = 3600, 86_400
 SHORT_DAY = 87 * DAY - HOUR

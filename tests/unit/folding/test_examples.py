@@ -11,7 +11,7 @@ import pytest
 
 from cluster.folding.keywords import query_of
 from cluster.folding.query_parser import parse_query
-from tests.unit.folding.replay import Reading, changes, given, keys, numbers, play
+from tests.support.rules.replay import Reading, changes, given, keys, numbers, play
 
 SCORES = [(0, 5), (1, 3), (2, 9), (3, 7), (4, 4), (6, 8), (12, 6)]
 TRUCK = [(0, 7), (60, 9), (120, 7), (180, 9), (480, 10), (900, 9), (1000, 7), (1100, 9), (1200, 6), (1300, 6)]

@@ -12,7 +12,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.keys import GridCell, key_of_values, key_values, parse_per
 from cluster.folding.query_parser import parse_query
 from cluster.folding.rows import FoldBudget, FoldLimits
-from tests.unit.folding.replay import SECOND, arrival_of, changes, given, keys, numbers, play
+from tests.support.rules.replay import SECOND, arrival_of, changes, given, keys, numbers, play
 
 DAY = 86_400
 

@@ -11,7 +11,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecorder
 from cluster.folding.rows import FoldBudget
-from tests.unit.folding.replay import GRACE, SECOND, arrival_of
+from tests.support.rules.replay import GRACE, SECOND, arrival_of
 
 START = 1_800_000_000
 WARM = "when x > 8 lasting 10s per k"

@@ -14,7 +14,7 @@ from cluster.folding.keys import key_values
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecorder
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits
-from tests.unit.folding.replay import SECOND, changes, keys, play
+from tests.support.rules.replay import SECOND, changes, keys, play
 
 START_US = 1_767_225_600 * SECOND
 DAY = 86_400

@@ -16,7 +16,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecord, FoldRecorder
 from cluster.folding.saved_state import FORMAT
-from tests.unit.folding.replay import SECOND, arrival_of, changes
+from tests.support.rules.replay import SECOND, arrival_of, changes
 
 RULES = (
     "when mean(x, 5s) > 4 and last(x) > 0 and how_many(k) > 0 lasting 2s per k",

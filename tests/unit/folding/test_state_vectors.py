@@ -9,7 +9,7 @@ import pytest
 
 from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
-from tests.unit.folding.replay import SECOND, Reading, arrival_of, changes, given, keys, numbers, play
+from tests.support.rules.replay import SECOND, Reading, arrival_of, changes, given, keys, numbers, play
 
 
 def steps(name: str, values: list[float], **more: object) -> list[Reading]:

@@ -15,7 +15,7 @@ from cluster.index import BatchLimits, DecodedBatch, Hits, Index
 from cluster.index.hits import empty_hits
 from cluster.language.normal import Interval, Kinds, NormalForm, OneOf, Pattern
 from cluster.view import KEY_GROUPS, key_group, key_groups
-from tests.index_check import check_index
+from tests.support.cluster.index_check import check_index
 
 ALWAYS: NormalForm = ((),)
 

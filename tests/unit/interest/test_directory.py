@@ -12,7 +12,7 @@ from cluster.interest.directory import DirectoryCopy, SourceDirectory
 from cluster.interest.merged import EVERYTHING
 from cluster.language import parse
 from cluster.wire.frames import ListSources, Refused
-from tests.selection import seeds
+from tests.support.selection import seeds
 
 
 def form(text):

@@ -12,7 +12,7 @@ import pytest
 from cluster.errors import FilterError
 from cluster.language import Filter, Seen, fit_of, parse
 from cluster.language.fitting import COMPARED, MAX_NAMES, name_like
-from tests.properties.language_support import random_attributes, random_tree
+from tests.support.rules.filters import random_attributes, random_tree
 
 CITY = [{"station": "Retiro", "no2": float(n), "lat": 40.4, "valid": True} for n in range(410)]
 TEXT = [{"station": "Retiro", "no2": "41,5"} for _ in range(1410)]

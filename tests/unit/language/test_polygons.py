@@ -17,8 +17,8 @@ from cluster.language import DEFAULT_LIMITS, as_filter
 from cluster.language.filter import read_filter
 from cluster.messages import COORDINATOR_PEER, Died, Peer
 from cluster.testing import LocalCluster
-from tests.unit.conditions.helpers import take
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import take
 
 TRIANGLE = "within(lat, lon, (40, -4), (41, -4), (41, -3))"
 INSIDE, OUTSIDE = {"lat": 40.8, "lon": -3.7}, {"lat": 40.1, "lon": -3.7}

@@ -13,7 +13,7 @@ from cluster.users.document import Role
 from cluster.users.permission import Permission
 from cluster.wire.content import Content, content_attributes, take_content
 from cluster.wire.origin import Origin, origin_attributes, origin_of
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 MADRID = Origin("madrid-3f9a61c2", "station-28", 2**63 + 5, 17, 1_700_000_000.25)
 

@@ -30,7 +30,7 @@ from cluster.messages import (
     Tick,
 )
 from cluster.view import View, key_group
-from tests.unit.views import prepare, view
+from tests.support.cluster.views import prepare, view
 
 AP4, AP6 = Peer(ACCESS_POINT, 4), Peer(ACCESS_POINT, 6)
 

@@ -35,9 +35,9 @@ from cluster.messages import (
 )
 from cluster.view import View, key_group
 from cluster.wire.columns import u16
-from tests.index_check import check_index
+from tests.support.cluster.index_check import check_index
+from tests.support.cluster.views import view
 from tests.unit.matcher.changes_support import AP4, AP6, FORM, MOVES, ONE, STAYS, TWO, Bench, change, ids
-from tests.unit.views import view
 
 M0, M1 = Peer(MATCHER, 0), Peer(MATCHER, 1)
 

@@ -28,7 +28,7 @@ from cluster.messages import (
 )
 from cluster.view import View, key_group
 from cluster.wire.columns import UINT32, UINT64, u16, unpack
-from tests.unit.views import grid_view, view
+from tests.support.cluster.views import grid_view, view
 
 BEFORE = view(1, access_points=(4, 5), matchers=(0,))
 AFTER = view(2, access_points=(4, 5), matchers=(0, 1))

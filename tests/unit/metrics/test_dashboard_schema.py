@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from jsonschema import Draft7Validator
 
-from tests.unit.metrics.support import FILES, every_board, load
+from tests.support.metrics.rules import FILES, every_board, load
 
 SCHEMAS = os.environ.get("GRAFANA_SCHEMAS")
 

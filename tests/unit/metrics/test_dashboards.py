@@ -22,8 +22,8 @@ from configs.grafana import build
 from configs.grafana.boards import WIDTH
 from configs.grafana.build import BOARDS, FOLDER, stale
 from configs.grafana.promql import metric, rate
-from tests.queries import problems
-from tests.unit.metrics.support import ALERTS, FILES, RECORDED, Document, every_board, load
+from tests.support.metrics.queries import problems
+from tests.support.metrics.rules import ALERTS, FILES, RECORDED, Document, every_board, load
 
 register_default_plugins()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket
-from tests.unit.mqtt.device import Device
+from tests.support.mqtt.device import Device
 
 HOUR = Properties(session_expiry_interval=3600)
 

@@ -10,8 +10,8 @@ from cluster.mqtt.packets import PublishPacket
 from cluster.users import document
 from cluster.users.document import Role, User, UsersDocument
 from cluster.users.secrets import stored_secret
-from tests.properties.mqtt_world import MqttWorld
-from tests.unit.mqtt.timers_support import Scripted
+from tests.support.mqtt.scripted import Scripted
+from tests.support.mqtt.world import MqttWorld
 
 SECRETS = (str(stored_secret("made")),)
 

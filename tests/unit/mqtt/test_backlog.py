@@ -7,9 +7,9 @@ from cluster.messages import ClientConnected
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnackPacket, ConnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.wire.frames import Acknowledged
-from tests.unit.mqtt.many_devices_support import Fleet
-from tests.unit.mqtt.site import PERSISTENT, Site
-from tests.unit.mqtt.support import connected, welcome
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.steps import connected, welcome
 
 READ_BYTES = 1 << 16
 LARGE = encode(PublishPacket("t", b"x" * 2_000_000), 5)

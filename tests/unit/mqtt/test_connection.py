@@ -28,8 +28,8 @@ from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
 from cluster.wire.content import Content, content_attributes, take_content
-from tests.unit.mqtt.device import Device
-from tests.unit.mqtt.support import in_cluster
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])

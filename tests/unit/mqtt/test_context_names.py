@@ -8,8 +8,8 @@ from cluster.language.evaluate import evaluate
 from cluster.mqtt.packets import NO_PROPERTIES, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.mqtt.subscription_text import read_subscription
-from tests.unit.mqtt.device import Device
-from tests.unit.mqtt.support import in_cluster
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from cluster.mqtt.packets import PubackPacket, SubscribePacket, TopicRequest, UnsubscribePacket
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
 from tests.unit.mqtt.cost_support import calls_of
-from tests.unit.mqtt.many_devices_support import Fleet
-from tests.unit.mqtt.support import acknowledge, publish, with_persistent_subscriber
 
 
 def test_calls_per_reading_in_a_batch_of_devices():

@@ -23,8 +23,8 @@ from cluster.mqtt.packets import ConnectPacket, PacketType, Properties, PublishP
 from cluster.mqtt.plain_reading import plain_pubacks
 from cluster.mqtt.reader import PacketReader
 from cluster.wire.mqtt_state import SentMessage
-from tests.unit.mqtt.many_devices_support import Fleet
-from tests.unit.mqtt.support import acknowledge, publish, with_persistent_subscriber
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
 
 
 def test_order_and_credit_hold_while_a_subscriber_changes_between_direct_and_queued_delivery():

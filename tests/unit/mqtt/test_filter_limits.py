@@ -7,9 +7,9 @@ from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.mqtt.subscribing import Subscribing
-from tests.unit.mqtt.device import Device
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
 from tests.unit.mqtt.kept_sessions_support import HOUR
-from tests.unit.mqtt.support import in_cluster
 
 RAISED = Config(filters=FilterSettings(predicates=100))
 

@@ -18,8 +18,8 @@ from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacke
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
-from tests.properties.mqtt_world import KeptClient, MqttWorld
-from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.world import KeptClient, MqttWorld
 
 OUTPUT = OutputSettings(path="output", all=True)
 PAST = "where/exists topic since now/air/#"

@@ -15,9 +15,9 @@ from cluster.messages import ClientClosed, ClientConnected
 from cluster.messages.relay import SharedRuleSkipped
 from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest, Will
 from cluster.mqtt.reader import KnownTopics
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.site import PERSISTENT, Site
 from tests.unit.mqtt.cost_support import calls_of
-from tests.unit.mqtt.many_devices_support import Fleet
-from tests.unit.mqtt.site import PERSISTENT, Site
 
 SMALL, LARGE = 10, 80
 SHARED_RULE = "where/exists t then when t > 8 per topic shared/#"

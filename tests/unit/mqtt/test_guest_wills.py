@@ -10,12 +10,12 @@ from cluster.mqtt.packets import Properties, Will
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import Role, User
 from cluster.wire.mqtt_state import MqttState
-from tests.properties.mqtt_world import MqttWorld
+from tests.support.mqtt.scripted import WILL, Scripted
+from tests.support.mqtt.world import MqttWorld
+from tests.support.users.tokens import NOW_S, token
 from tests.unit.mqtt.guest_wills_support import ROLES, install
 from tests.unit.mqtt.kept_sessions_support import HOUR
-from tests.unit.mqtt.timers_support import WILL, Scripted
 from tests.unit.users.support import DOCUMENT
-from tests.unit.users.tokens_support import NOW_S, token
 
 REVOKED = {
     "disabled": {"users": {**DOCUMENT.users, "ana": User(role="lamp", disabled=True)}},

@@ -23,10 +23,10 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
-from tests.unit.connection_point.durable.support import crash
-from tests.unit.mqtt.device import Device
+from tests.support.cluster.durable import crash
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
 from tests.unit.mqtt.kept_sessions_support import HOUR, publish
-from tests.unit.mqtt.support import in_cluster
 
 
 @pytest.mark.parametrize("version", [4, 5])

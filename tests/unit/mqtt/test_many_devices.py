@@ -28,7 +28,7 @@ from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
-from tests.unit.mqtt.many_devices_support import Fleet
+from tests.support.mqtt.many_devices import Fleet
 
 
 def all_received(seed):

@@ -18,7 +18,7 @@ from cluster.mqtt.packets import (
     SubscribePacket,
     TopicRequest,
 )
-from tests.unit.mqtt.many_devices_support import Fleet
+from tests.support.mqtt.many_devices import Fleet
 
 SERVER = 9
 

@@ -12,9 +12,9 @@ import pytest
 from paho.mqtt.matcher import MQTTMatcher
 
 from cluster.mqtt.packets import Properties, PublishPacket
-from tests.unit.mqtt.device import Device
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
 from tests.unit.mqtt.kept_sessions_support import publish
-from tests.unit.mqtt.support import in_cluster
 
 
 def home_assistant(subscription, topic):

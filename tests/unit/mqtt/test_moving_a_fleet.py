@@ -10,7 +10,7 @@ from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration import session_sender
 from cluster.messages import ClientsMoved, DurableMoved, Send
 from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
-from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.site import PERSISTENT, Site
 
 DEVICES = 20
 

@@ -8,7 +8,7 @@ from cluster.config import Durable
 from cluster.connection_point.clients.refusal_log import CLIENT_LINES
 from cluster.mqtt.packets import DisconnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest, Will
 from cluster.mqtt.reasons import Reason
-from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.site import PERSISTENT, Site
 
 
 def subscribe(text):

@@ -20,7 +20,7 @@ from cluster.mqtt.packets import (
     UnsubscribePacket,
 )
 from cluster.role import Role
-from tests.unit.mqtt.many_devices_support import Fleet
+from tests.support.mqtt.many_devices import Fleet
 
 LONG = f'value > 0 or name == "{"x" * 3000}"'
 KEPT = {"clean_start": False, "properties": Properties(session_expiry_interval=600)}

@@ -19,8 +19,8 @@ from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.content import payload_attributes
 from cluster.wire.frames import Notify
-from tests.unit.mqtt.many_devices_support import Fleet
-from tests.unit.mqtt.support import connected, tick_all, welcome
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.steps import connected, tick_all, welcome
 
 TOPICS = ["a", "a/b", "a/ñ", "a/b/c", "a/x/y/c", "ab", " a", "$own/x", "$SYS/broker/x", "a/" + "x" * 254]
 

@@ -23,8 +23,8 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.reasons import Reason
-from tests.unit.mqtt.site import PERSISTENT, Firmware, Site
-from tests.unit.mqtt.support import send_and_sleep
+from tests.support.mqtt.site import PERSISTENT, Firmware, Site
+from tests.support.mqtt.steps import send_and_sleep
 
 BRIDGE_STATE = "$SYS/broker/connection/site/state"
 

@@ -30,8 +30,8 @@ from cluster.mqtt.subscribing import UNANSWERED
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
 from cluster.wire import frames
-from tests.unit.mqtt.device import Device
-from tests.unit.mqtt.support import connected, in_cluster, welcome
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import connected, in_cluster, welcome
 
 
 @pytest.mark.parametrize("code", [*_BYES, "malformed"])

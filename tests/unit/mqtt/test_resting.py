@@ -9,7 +9,7 @@ from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.messages import ClientFull
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import Properties, PublishPacket, SubscribePacket, TopicRequest
-from tests.unit.mqtt.many_devices_support import Fleet
+from tests.support.mqtt.many_devices import Fleet
 
 READING = encode(PublishPacket("t", b"1"), 5)
 TEN = range(1, 11)

@@ -31,9 +31,9 @@ from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.rounds import unpacked
-from tests.unit.mqtt.many_devices_support import Fleet
+from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.steps import tick_all
 from tests.unit.mqtt.slowed_support import expected, limited, readings
-from tests.unit.mqtt.support import tick_all
 
 DEVICES = range(1, 9)
 PROGRAM = 99

@@ -16,10 +16,10 @@ from cluster.mqtt.packets import (
     TopicRequest,
 )
 from cluster.mqtt.reasons import Reason
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
 from tests.unit.connection_point.rules.folds_support import SOON
-from tests.unit.mqtt.device import Device
 from tests.unit.mqtt.kept_sessions_support import HOUR, publish
-from tests.unit.mqtt.support import in_cluster
 
 ALARM = "where/* then when no2 > 40 per topic/"
 

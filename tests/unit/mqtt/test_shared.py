@@ -11,10 +11,10 @@ from cluster.errors import PolicyError
 from cluster.mqtt.packets import DisconnectPacket, Properties, PubackPacket, PublishPacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.users.secrets import stored_secret
-from tests.unit.conditions.helpers import HIGH
-from tests.unit.mqtt.device import Device
+from tests.support.mqtt.device import Device
+from tests.support.mqtt.steps import in_cluster
+from tests.support.rules.conditions import HIGH
 from tests.unit.mqtt.kept_sessions_support import HOUR
-from tests.unit.mqtt.support import in_cluster
 
 
 async def member(port, name, *topics, version=5, where="", **login):

@@ -15,9 +15,9 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.users.document import Limits
+from tests.support.mqtt.scripted import WILL, Scripted
 from tests.unit.mqtt.kept_sessions_support import HOUR
 from tests.unit.mqtt.slowed_support import expected, limited, readings
-from tests.unit.mqtt.timers_support import WILL, Scripted
 
 
 @pytest.mark.parametrize("qos", [0, 1])

@@ -24,7 +24,7 @@ from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.users import document
 from cluster.users.document import Role, User, UsersDocument
-from tests.unit.mqtt.site import PERSISTENT, SECRETS, Site
+from tests.support.mqtt.site import PERSISTENT, SECRETS, Site
 
 ROLES = {
     "operator": Role({}, "all", "all"),

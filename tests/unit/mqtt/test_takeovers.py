@@ -6,8 +6,8 @@ import pytest
 
 from cluster.messages import COORDINATOR_PEER, Send, TakeoverBarrier
 from cluster.mqtt.packets import PublishPacket, Will
-from tests.unit.mqtt.site import PERSISTENT, Firmware, Site
-from tests.unit.mqtt.support import send_and_sleep
+from tests.support.mqtt.site import PERSISTENT, Firmware, Site
+from tests.support.mqtt.steps import send_and_sleep
 
 SESSIONS = pytest.mark.parametrize("session", [{}, PERSISTENT], ids=["clean", "persistent"])
 

@@ -8,8 +8,8 @@ from cluster.config import MqttSettings
 from cluster.messages import Tick
 from cluster.mqtt import packets
 from cluster.mqtt.packets import Properties, PublishPacket, TopicRequest, Will
-from tests.properties.mqtt_world import MqttWorld
-from tests.unit.mqtt.timers_support import WILL, Scripted
+from tests.support.mqtt.scripted import WILL, Scripted
+from tests.support.mqtt.world import MqttWorld
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from cluster.mqtt.packets import (
     TopicRequest,
     UnsubscribePacket,
 )
-from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.site import PERSISTENT, Site
 
 
 def subscribe(text, qos=1):

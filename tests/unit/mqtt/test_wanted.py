@@ -10,7 +10,7 @@ from cluster.mqtt.packets import PublishPacket, SubackPacket, SubscribePacket, T
 from cluster.mqtt.reasons import Reason
 from cluster.users import document
 from cluster.users.document import Role, User, UsersDocument
-from tests.unit.mqtt.site import PERSISTENT, ROLES, SECRETS, Site
+from tests.support.mqtt.site import PERSISTENT, ROLES, SECRETS, Site
 
 FLAG = "$kittiwake/wanted/trucks/1"
 

@@ -26,10 +26,10 @@ from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings
 from cluster.output.verify import verify
 from cluster.output.write_ahead import Marks, Names, Record, encode_record, read_records, read_wal, scan
-from tests.properties.disks import Disk
-from tests.properties.output_support import CLIENT, DAY_US, SETTINGS, START_US, record, rows_of, sealed
-from tests.unit.output.support import row
-from tests.written_rows import write_rows
+from tests.support.output.commands import row
+from tests.support.output.disks import Disk
+from tests.support.output.records import CLIENT, DAY_US, SETTINGS, START_US, record, rows_of, sealed
+from tests.support.output.written_rows import write_rows
 
 FOLDER = slot_folder(1)
 

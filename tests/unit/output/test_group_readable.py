@@ -4,8 +4,8 @@ import stat
 
 from actors.storage.output_lock import join_output
 from cluster.output.reader import open_log
-from tests.edge_broker import edge_config
-from tests.spark.rows import DAY_US, NOON_US, append, readings
+from tests.support.brokers.edge import edge_config
+from tests.support.output.rows import DAY_US, NOON_US, append, readings
 
 
 def test_the_group_can_read_exactly_while_the_setting_is_on(tmp_path):

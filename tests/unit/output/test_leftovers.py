@@ -20,9 +20,9 @@ from cluster.output.manifest import STORE_MARKER, Claim
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import MERGE_COUNT
 from cluster.output.verify import verify
-from tests.unit.output.support import kittiwake, row, settings
-from tests.waiting import until
-from tests.written_rows import write_rows
+from tests.support.output.commands import kittiwake, row, settings
+from tests.support.output.written_rows import write_rows
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from cluster.output.manifest import Change, Claim, read_newest
 from cluster.output.slot_log import SlotLog
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.write_ahead import read_marks
-from tests.properties.disks import Disk
-from tests.properties.output_support import CLIENT, SETTINGS, START_US, record
+from tests.support.output.disks import Disk
+from tests.support.output.records import CLIENT, SETTINGS, START_US, record
 
 INSTANCE = 2**64 - 1
 

@@ -27,8 +27,8 @@ from cluster.output.rows import Value, attributes_of, table_of
 from cluster.output.schema import SCHEMA, date_of
 from cluster.output.segments import encode_segment
 from cluster.output.slot_writer import SlotWriter
-from tests.unit.output.support import START_US, kittiwake, row
-from tests.written_rows import write_rows
+from tests.support.output.commands import START_US, kittiwake, row
+from tests.support.output.written_rows import write_rows
 
 VALUES: tuple[Value, ...] = (
     *(0, -1, 2**53 + 1, 2**63, 2**64 - 1, -(2**63), 10**19),

@@ -18,7 +18,7 @@ from cluster.output.schema import DAY_US, date_of
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
 from cluster.wire import columns
-from tests.written_rows import write_rows
+from tests.support.output.written_rows import write_rows
 
 MIDNIGHT_US = 20_000 * DAY_US
 VALUES = [1.5, -0.0, 7, -(2**63), 2**64 - 1, "", "é" * 40, True, False, None]

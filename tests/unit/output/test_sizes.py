@@ -28,11 +28,11 @@ from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import Tidying, TidySettings
 from cluster.output.verify import verify
 from cluster.output.write_ahead import read_wal, scan
-from tests.properties.disks import Dead, Disk
-from tests.properties.output_support import record
 from tests.sim.churn import cyclic_garbage
-from tests.unit.output.support import row
-from tests.written_rows import write_rows
+from tests.support.output.commands import row
+from tests.support.output.disks import Dead, Disk
+from tests.support.output.records import record
+from tests.support.output.written_rows import write_rows
 
 TEXT = "x" * 1000
 NOW_S = 1_500_000_000.0

@@ -10,9 +10,9 @@ from cluster.config import config_from
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, Will
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.device import Device
-from tests.unit.payloads.samples import metric, sparkplug
+from tests.support.conversation import conversation
+from tests.support.inputs.payloads import metric, sparkplug
+from tests.support.mqtt.device import Device
 
 CASES = {
     "tele/barn": ("BME.t", lambda t: f'{{"BME":{{"t":{t}}},"DHT":{{"h":nan}}}}'.encode()),

@@ -13,7 +13,7 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.payloads.formats import DECODERS
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
-from tests.unit.payloads.samples import metric, read, sparkplug
+from tests.support.inputs.payloads import metric, read, sparkplug
 
 T = 1_780_000_000
 LABELS = {"bn": -2, "bt": -3, "bu": -4, "bv": -5, "bs": -6, "n": 0, "u": 1, "v": 2, "vs": 3, "vb": 4, "s": 5, "t": 6}

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from cluster.payloads.reader import PayloadReader
-from tests.unit.payloads.samples import read
+from tests.support.inputs.payloads import read
 
 
 @pytest.mark.parametrize(

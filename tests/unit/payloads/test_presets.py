@@ -13,8 +13,8 @@ from cluster.payloads.presets import PRESETS
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.readings.reading import Reading, ReadingColumns, readings_of
-from tests.manual import ROOT
-from tests.unit.payloads.samples import read
+from tests.support.inputs.payloads import read
+from tests.support.manual import ROOT
 
 T, ISO = 1_780_000_000, "2026-05-28T20:26:40"
 HERE, GATEWAY = {"latitude": 41.4, "longitude": 2.2}, {"latitude": 1.0, "longitude": 1.0}

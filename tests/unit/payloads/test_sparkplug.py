@@ -12,8 +12,8 @@ from cluster.messages import Drained, JournalRestored, Log, Store, Tick
 from cluster.payloads import sparkplug as decoder
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
-from tests.unit.payloads.samples import field, metric, read, sparkplug
-from tests.unit.payloads.sparkplug_support import BIRTH, DATA
+from tests.support.inputs.payloads import field, metric, read, sparkplug
+from tests.support.inputs.sparkplug import BIRTH, DATA
 
 
 def client(reader, user):

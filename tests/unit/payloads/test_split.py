@@ -12,7 +12,7 @@ from cluster.payloads.decoded import CUT, READINGS_MAX, TooManyReadingsError
 from cluster.payloads.devices import DeviceTable
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
-from tests.unit.payloads.samples import metric, read, sparkplug
+from tests.support.inputs.payloads import metric, read, sparkplug
 
 AT = 1_772_359_200
 TWO = [{"id": "a", "t": 90, "time": AT}, {"id": "b", "t": 20, "time": AT + 1}]

@@ -12,7 +12,7 @@ from cluster.connection_point.machine import ConnectionPoint
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.payloads.unread import TOPICS_KEPT
-from tests.unit.payloads.samples import metric, sparkplug
+from tests.support.inputs.payloads import metric, sparkplug
 
 
 def sample_of(payload, **rule):

@@ -11,7 +11,7 @@ import pytest
 
 from cluster.readings import MadridYear, ReadingsError, ReadingsReport
 from cluster.readings.madrid import QUANTITIES, hour_ends, parse_coordinate, read_stations
-from tests.unit.readings.madrid_support import HEADER, REAL, STATIONS, row, write
+from tests.support.inputs.madrid import HEADER, REAL, STATIONS, row, write
 
 
 @pytest.fixture

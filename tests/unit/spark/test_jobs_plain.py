@@ -34,8 +34,8 @@ from cluster.spark.jobs.delay import EpochSeen, ViewChanges, phases, transitions
 from cluster.spark.jobs.facts import Day, Facts
 from cluster.spark.jobs.options import JobOptions, folder_of
 from cluster.spark.jobs.readings import ReadingColumns
-from tests.spark.rows import make_row
-from tests.written_rows import write_rows
+from tests.support.output.rows import make_row
+from tests.support.output.written_rows import write_rows
 
 NOTHING = Facts(
     timezone="UTC",

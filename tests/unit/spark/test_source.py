@@ -30,9 +30,9 @@ from cluster.output.slot_writer import SlotWriter
 from cluster.spark.columns import spark_schema
 from cluster.spark.partitions import SegmentPartition
 from cluster.spark.source import StreamReader
-from tests.properties.output_process import matched
-from tests.spark.rows import DAY_US, NOON_US, append, compact, expire, readings
-from tests.unit.spark.source_support import read, rows_of, source
+from tests.support.output.rows import DAY_US, NOON_US, append, compact, expire, readings
+from tests.support.output.source import read, rows_of, source
+from tests.support.output.writer_process import matched
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.content import payload_attributes, take_content
 from tests.sim.edge.clients import Subscriber
 from tests.sim.edge.network import Broker, MemoryStore
-from tests.unit.uplink.machine_support import Site
+from tests.support.cluster.uplink import Site
 
 
 def payloads(site):

@@ -15,7 +15,7 @@ from cluster.wire import frames
 from cluster.wire.content import Content, take_content
 from tests.sim.edge.clients import Client, Publisher, Subscriber
 from tests.sim.edge.network import Broker
-from tests.unit.uplink.machine_support import Site
+from tests.support.cluster.uplink import Site
 
 
 def test_a_full_outbox_drops_unwanted_readings_first_and_then_the_oldest():

@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cluster.users.gate import WRONG, LoginRefused, LoginRequest
 from cluster.users.permission import Permission
 from cluster.users.secrets import stored_secret
 from cluster.users.tokens import Tokens
-from tests.unit.users.tokens_support import ISSUER, keys, public
+from tests.support.users.tokens import ISSUER, keys, public
 
 NOW = 1_800_000_000_000
 

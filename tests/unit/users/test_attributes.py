@@ -11,8 +11,8 @@ from cluster.errors import ConfigError, NotPermittedError
 from cluster.testing import LocalCluster
 from cluster.users.document import Role, users_from
 from cluster.users.permission import Permission, attribute_warnings, role_warnings
-from tests.unit.conditions.helpers import rest
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import rest
 
 
 def document(attributes: str, role: str = "{}"):

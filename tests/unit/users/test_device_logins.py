@@ -24,11 +24,11 @@ from cluster.users.permission import Permission
 from cluster.users.secrets import parse_secret, stored_secret
 from cluster.users.weak_logins import login_warnings
 from cluster.wire import frames
+from tests.support.cluster.connection_point import Edge
+from tests.support.conversation import conversation
+from tests.support.mqtt.device import Device
 from tests.unit.commands.user_support import path, user  # noqa: F401
 from tests.unit.connection_point.users_support import checks, edge, greeting  # noqa: F401
-from tests.unit.conversation import conversation
-from tests.unit.edge import Edge
-from tests.unit.mqtt.device import Device
 from tests.unit.users.support import NOW
 
 ROLES = {"all": Role(publish="all", receive="all"), "reader": Role(receive="all")}

@@ -18,8 +18,8 @@ from cluster.users.editing import NEW_FILE, with_user
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest
 from cluster.users.tokens import TokenValidator
 from cluster.wire.frames import Define
+from tests.support.users.tokens import NOW_S, keys, public, token
 from tests.unit.users.support import DOCUMENT, request, wrong
-from tests.unit.users.tokens_support import NOW_S, keys, public, token
 
 NOW = NOW_S * 1000
 

@@ -11,7 +11,7 @@ import pytest
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.testing import LocalCluster
 from cluster.users.gate import NOBODY, WRONG
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 ROLES = {
     "sensor": {"set": {"station": "{user}"}, "publish": 'kind == "air"'},

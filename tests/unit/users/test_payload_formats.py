@@ -12,7 +12,7 @@ from cluster.payloads.devices import DeviceTable
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.wire.content import Content, content_attributes, take_content
-from tests.unit.payloads.samples import metric, sparkplug
+from tests.support.inputs.payloads import metric, sparkplug
 from tests.unit.users.support import permission
 
 SET = {"set": {"station": "{user}"}, "publish": "all"}

@@ -18,8 +18,8 @@ from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
 from cluster.wire.content import Content, content_attributes, take_content
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.device import Device
+from tests.support.conversation import conversation
+from tests.support.mqtt.device import Device
 from tests.unit.users.support import permission
 
 RULES = (PayloadRule("up/#", "a.b"), PayloadRule("of/{station}"), PayloadRule("one/{name}", value="{name}"))

@@ -15,7 +15,7 @@ from cluster.language.normal import NormalForm
 from cluster.language.tree import Tree
 from cluster.users.document import Limits
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
-from tests.properties.language_support import filters, near_values, random_attributes
+from tests.support.rules.filters import filters, near_values, random_attributes
 from tests.unit.users.support import permission
 
 pack = msgspec.msgpack.encode

@@ -13,9 +13,9 @@ from cluster.config import Config, Flow, OutputSettings
 from cluster.errors import RejectedError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Acknowledge, Instruction, Peer, Publications, Send
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import cut, gauge
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.cluster.durable import cut, gauge
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 ONLY_AIR = r'^permission: this user publishes only kind == "air"$'
 QUICK: dict[str, Any] = {"backoff_s": (0.0, 0.01)}

@@ -13,9 +13,9 @@ from cluster.errors import FilterError, RefusedError
 from cluster.language import parse
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import crash, cut, gauge
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.cluster.durable import crash, cut, gauge
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 HOME = Peer(CONNECTION_POINT, 0)
 NARROW, WIDE = "district == 3", "district in (3, 4)"

@@ -14,7 +14,7 @@ from cluster.wire.content import Content, content_attributes
 from cluster.wire.origin import Origin, origin_of, write_origin
 from cluster.wire.reserved import CARRIED, INTERNAL, REMOVED
 from cluster.wire.split import readings_in, split_message
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 SHIPPED = yaml.safe_load(NEW_FILE)["roles"]
 ROLES = [{"publish": "all"}, {"publish": "exists n"}, {"publish": "all", "set": {"site": 1}}]

@@ -8,10 +8,10 @@ from cluster.config import config_from
 from cluster.errors import ConnectionLostError, FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
 from cluster.users.document import User
+from tests.support.cluster.connection_point import Edge
+from tests.support.conversation import conversation
 from tests.unit.connection_point.users_support import EVERYBODY, greeting
 from tests.unit.connection_point.users_support import users as users_message
-from tests.unit.conversation import conversation
-from tests.unit.edge import Edge
 
 USERS = {
     "roles": {"any": {"publish": "all", "receive": "all"}},

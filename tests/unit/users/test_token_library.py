@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
 from cluster.users.tokens import TokenError
-from tests.unit.users.tokens_support import CLAIMS, ISSUER, NOW_S, judge, keys, token
+from tests.support.users.tokens import CLAIMS, ISSUER, NOW_S, judge, keys, token
 
 
 def test_a_prefix_of_the_issuer_is_another_issuer():

@@ -12,7 +12,7 @@ import pytest
 from cluster.errors import ConfigError
 from cluster.users.document import users_from
 from cluster.users.tokens import TokenError, TokenHolder
-from tests.unit.users.tokens_support import CLAIMS, NOW_S, judge, keys, public, token, unsigned
+from tests.support.users.tokens import CLAIMS, NOW_S, judge, keys, public, token, unsigned
 
 
 def test_a_token_says_who_and_which_role_and_until_when() -> None:

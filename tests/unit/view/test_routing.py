@@ -11,7 +11,7 @@ import pytest
 from cluster.messages import ACCESS_POINT, DATA_LAYERS, Member, client_key
 from cluster.view import first_view
 from cluster.view.routing import access_point_of, copy_of, exit_point_of, unmatched_sender_of
-from tests.unit.views import grid_view
+from tests.support.cluster.views import grid_view
 
 
 def view_with(access_points: tuple[int, ...]) -> object:

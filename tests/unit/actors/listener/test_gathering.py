@@ -8,7 +8,7 @@ import pytest
 
 from actors.listener.gathering import MANY_READS, SMALL_BYTES, TURN_BYTES, TURN_READS, Gathering
 from cluster.messages import ClientBytes, ClientReads
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 NOW_US = 10_000_000
 

@@ -16,7 +16,7 @@ from cluster.errors import ConfigError, FilterError
 from cluster.mqtt.topics import filter_of_topics
 from cluster.users.document import read_users
 from cluster.users.permission import Permission
-from tests.unit.commands.cli_support import kittiwake
+from tests.support.clients.cli import kittiwake
 
 
 def hashed(password: str) -> str:

@@ -10,7 +10,7 @@ import pytest
 
 from actors.runtime import node
 from actors.runtime.node import available_cores, busy_cores, waited_for_core_ns
-from tests.unit.control import Control, layers
+from tests.support.cluster.coordinator import Control, layers
 
 TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
 

@@ -30,7 +30,7 @@ from cluster.config import (
     TlsFiles,
 )
 from cluster.errors import ConfigError, KittiwakeError
-from tests.unit.client.certificates import Authority
+from tests.support.users.certificates import Authority
 
 
 def config(directory: Path, **settings: Any) -> Config:

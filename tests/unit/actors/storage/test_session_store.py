@@ -37,7 +37,7 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
-from tests.unit.actors.storage.support import opened
+from tests.support.storage import opened
 
 
 def test_a_new_file_holds_nothing_and_is_private(tmp_path: Path) -> None:

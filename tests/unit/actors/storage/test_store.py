@@ -19,7 +19,7 @@ from actors.storage.store import FORMAT, CoordinatorStore, store_path
 from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import StoredState, encode_state
 from cluster.errors import KittiwakeError
-from tests.unit.actors.storage.support import MEMORY, operation
+from tests.support.storage import MEMORY, operation
 
 
 @contextmanager

@@ -15,10 +15,11 @@ from actors.storage.users_file import UsersFile, locked, write_users
 from cluster.config import Config, config_from
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.users.document import decode
-from tests.unit.actors.storage.support import text_with, until, with_tokens
-from tests.unit.conversation import conversation
-from tests.unit.user_cluster import UserCluster
-from tests.unit.users.tokens_support import keys, public
+from tests.support.conversation import conversation
+from tests.support.storage import text_with, with_tokens
+from tests.support.users.cluster import UserCluster
+from tests.support.users.tokens import keys, public
+from tests.support.waiting import until
 
 
 def started() -> UserCluster:

@@ -21,7 +21,7 @@ from actors.supervision.lock_succession import CoordinatorLock, LockSuccession
 from actors.supervision.succession import wait_for_port
 from cluster.config import Config, RaySettings
 from cluster.errors import KittiwakeError
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 HOLDER = """
 import pathlib, sys, time

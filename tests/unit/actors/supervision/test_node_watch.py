@@ -6,7 +6,7 @@ import socket
 
 from actors.supervision.node_watch import reachable_node
 from cluster.messages import Node
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 
 @conversation

@@ -5,7 +5,7 @@ import pytest
 from actors.storage.lease import Candidate
 from actors.supervision.remote_standby import LOST_RENEWALS, START_RENEWALS, RemoteStandby
 from actors.supervision.succession import StandbyActors
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 OWN = Candidate("coordinator-1-1", "a", "10.0.0.1", 1)
 

@@ -16,7 +16,7 @@ from actors.supervision.roles import RoleActor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import ACCESS_POINT, EXIT_POINT, MATCHER, Peer
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 
 class Loading:

@@ -47,12 +47,12 @@ from cluster.messages import (
 )
 from cluster.role import Role
 from cluster.view import View, key_group
+from tests.support.cluster import exit_point as exits
+from tests.support.cluster.views import grid_view, member, prepare, view
+from tests.support.inputs.publications import publications
 from tests.unit.coordinator.support import role_in
-from tests.unit.exit_point import exit_point_support as exits
 from tests.unit.matcher import changes_support as matchers
 from tests.unit.matcher.changes_support import AP4, FORM, MOVES, ONE, STAYS, TWO, change
-from tests.unit.support import publications
-from tests.unit.views import grid_view, member, prepare, view
 
 CP0, CP1, M0, M1 = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1), Peer(MATCHER, 0), Peer(MATCHER, 1)
 

@@ -9,8 +9,8 @@ from actors.supervision.node_watch import NodeWatch
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import node_of
 from cluster.messages import Node
+from tests.support.conversation import conversation
 from tests.unit.actors.supervision.spares_support import Actor, Ray, _until
-from tests.unit.conversation import conversation
 
 
 def pools_of(ray, kill=None):

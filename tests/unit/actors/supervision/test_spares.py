@@ -8,8 +8,8 @@ from unittest.mock import patch
 import pytest
 
 from actors.supervision import spares as module
+from tests.support.conversation import conversation
 from tests.unit.actors.supervision.spares_support import Actor, Ray, _until
-from tests.unit.conversation import conversation
 
 
 @pytest.fixture(autouse=True)

@@ -8,8 +8,8 @@ import pytest
 
 from actors.supervision import standby as module
 from actors.supervision.standby import NAMES, Standby, other_name
+from tests.support.conversation import conversation
 from tests.unit.actors.supervision.spares_support import _until
-from tests.unit.conversation import conversation
 
 
 class Method:

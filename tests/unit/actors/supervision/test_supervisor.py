@@ -16,7 +16,7 @@ from actors.supervision import supervisor as module
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.supervisor import RaySupervisor
 from cluster.messages import EXIT_POINT, MATCHER, Died, Event, Loads, Peer, SpawnFailed
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 PEER = Peer(MATCHER, 3)
 OTHER = Peer(EXIT_POINT, 0)

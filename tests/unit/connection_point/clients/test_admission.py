@@ -17,7 +17,7 @@ from cluster.messages import (
 )
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
-from tests.unit.edge import Edge, hello, small_config
+from tests.support.cluster.connection_point import Edge, hello, small_config
 
 RATE = 4
 REST = RestAccepting(250)

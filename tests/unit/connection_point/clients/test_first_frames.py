@@ -9,8 +9,8 @@ from cluster.wire import frames
 from cluster.wire.codec import encode_frame
 from cluster.wire.mqtt_state import DetachedPublication
 from tests.first_frames import VALUES, Strangers, _framed
+from tests.support.cluster.connection_point import Edge
 from tests.unit.connection_point.users_support import greeting, users
-from tests.unit.edge import Edge
 
 FOR_MQTT = (
     frames.KeepIdentifiers(1),

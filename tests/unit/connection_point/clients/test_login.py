@@ -26,7 +26,7 @@ from cluster.messages import (
 )
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
-from tests.unit.edge import NOW_US, Edge, hello, publish, small_config
+from tests.support.cluster.connection_point import NOW_US, Edge, hello, publish, small_config
 
 
 def test_clients_are_let_in_when_the_coordinator_says_so() -> None:

@@ -10,12 +10,12 @@ from cluster.messages import COORDINATOR_PEER, HomeFound, Received, Users
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
-from tests.properties.mqtt_world import MqttWorld
+from tests.support.cluster.connection_point import NOW_US, Edge, publish
+from tests.support.mqtt.scripted import Scripted
+from tests.support.mqtt.world import MqttWorld
+from tests.support.users.tokens import ISSUER, keys, public, token
 from tests.unit.connection_point.users_support import greeting, say
-from tests.unit.edge import NOW_US, Edge, publish
 from tests.unit.mqtt import guest_wills_support
-from tests.unit.mqtt.timers_support import Scripted
-from tests.unit.users.tokens_support import ISSUER, keys, public, token
 
 NOW_S = NOW_US // 1_000_000
 ROLES = {"district": Role(receive="district == 3"), "operator": Role(publish="all", receive="all")}

@@ -25,7 +25,7 @@ from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
 from cluster.wire.columns import mask_with
-from tests.unit.edge import NOW_US, Edge, publish
+from tests.support.cluster.connection_point import NOW_US, Edge, publish
 
 HEARTBEAT_MS = Config().timing.client_heartbeat_ms
 

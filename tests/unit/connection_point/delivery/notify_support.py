@@ -6,7 +6,7 @@ import struct
 
 from cluster.messages import Delivered
 from cluster.wire import frames
-from tests.unit.edge import Edge
+from tests.support.cluster.connection_point import Edge
 
 
 def tokens_of(edge: Edge) -> list[int]:

@@ -12,8 +12,8 @@ from cluster.config import Config
 from cluster.connection_point.delivery.notification_writer import DROP_REPORT_MS
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, ClientFree, ClientFull, Delivered, Drain, Peer, Received
 from cluster.wire import frames
+from tests.support.cluster.connection_point import NOW_US, Edge, deliver, publish, small_config
 from tests.unit.connection_point.delivery.notify_support import listening, sequences_of, tokens_of
-from tests.unit.edge import NOW_US, Edge, deliver, publish, small_config
 
 
 def rows(session: int, *numbers: int) -> list[Any]:

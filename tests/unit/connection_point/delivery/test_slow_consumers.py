@@ -14,8 +14,8 @@ from cluster.client import Client, Stream
 from cluster.config import Config, Flow
 from cluster.messages import CONNECTION_POINT
 from cluster.testing import LocalCluster
-from tests.manual import code, marked, table
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.manual import code, marked, table
 
 MANUAL = marked("reference/sdk.md", "policies")
 SMALL = Config(flow=Flow(queue_messages=3))

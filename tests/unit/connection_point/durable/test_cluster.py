@@ -11,9 +11,9 @@ from cluster.config import Config, Durable
 from cluster.errors import ConfigError, ConnectionLostError, RefusedError, SessionError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import HOME, QUICK, crash, cut, durable, gauge, publish, take
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.cluster.durable import HOME, QUICK, crash, cut, durable, gauge, publish, take
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 
 @conversation

@@ -17,10 +17,10 @@ from cluster.messages import (
     Serve,
 )
 from cluster.wire import frames
-from tests.unit.connection_point.durable.support import greet, live_here
-from tests.unit.connection_point.peer import from_peer, relayed
+from tests.support.cluster.connection_point import publish
+from tests.support.cluster.durable import greet, live_here
+from tests.support.cluster.peer import from_peer, relayed
 from tests.unit.connection_point.valid.valid_disk_support import OTHER, Bench
-from tests.unit.edge import publish
 
 
 def connect(bench: Bench, *, known: bool = True, client_id: str = "lab") -> int:

@@ -9,9 +9,9 @@ from cluster import connect_sync
 from cluster.connection_point.durable import delivery_progress
 from cluster.testing import LocalCluster
 from cluster.testing.local_cluster import _MqttSocket, _ToSocket
-from tests.unit.connection_point.durable.support import HOME, crash, cut, durable, gauge, take
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.cluster.durable import HOME, crash, cut, durable, gauge, take
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 
 async def queue_up(local, count, *filters):

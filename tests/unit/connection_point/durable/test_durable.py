@@ -20,9 +20,9 @@ from cluster.messages import (
 )
 from cluster.wire import frames
 from cluster.wire.columns import UINT64, pack, unpack
-from tests.unit.connection_point.durable.support import greet, live_here
+from tests.support.cluster.connection_point import START_MS, Edge
+from tests.support.cluster.durable import greet, live_here
 from tests.unit.connection_point.valid.valid_disk_support import OTHER, Bench
-from tests.unit.edge import START_MS, Edge
 
 
 class Unticked(Bench):

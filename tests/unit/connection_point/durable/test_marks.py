@@ -7,7 +7,7 @@ from cluster.connection_point.durable import DurableSession, HeldSubscription
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import SavedSession
 from cluster.testing.session_disk import SessionDisk
-from tests.properties.durable_support import Home, chunk
+from tests.support.cluster.durable_home import Home, chunk
 
 AWAY_S = 10
 NUMBER = 9

@@ -25,9 +25,9 @@ from cluster.messages import (
     Peer,
 )
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import LEAVER, OTHER, Tap, crash, durable, gauge, publish, take
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.cluster.durable import LEAVER, OTHER, Tap, crash, durable, gauge, publish, take
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 
 @asynccontextmanager

@@ -8,11 +8,11 @@ import pytest
 from cluster.connection_point.journal import SaveFold, SaveSession
 from cluster.errors import RefusedError
 from cluster.testing import LocalCluster
+from tests.support.cluster.durable import HOME, QUICK, crash, cut, durable, gauge, publish
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
-from tests.unit.connection_point.durable.support import HOME, QUICK, crash, cut, durable, gauge, publish
 from tests.unit.connection_point.rules.folds_support import SOON, take, users
-from tests.unit.conversation import conversation
-from tests.waiting import until
 
 
 @conversation

@@ -17,8 +17,8 @@ from cluster.client.core.publishing import Offer
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, ClientBytes, ClientConnected, OperatorRequest, Tick
 from cluster.testing.assembly import Assembly
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED
+from tests.support.cluster.durable import LEAVER, OTHER
 from tests.unit.connection_point.durable.rules_support import SUM, TWO
-from tests.unit.connection_point.durable.support import LEAVER, OTHER
 
 STRIDE = 1 if os.environ.get("KITTIWAKE_EVERY_STEP") else 11
 SHRINK = OperatorRequest("scale", b'{"connection_points": 1}')

@@ -13,10 +13,10 @@ from cluster.messages import CONNECTION_POINT, Peer, ValidPublication
 from cluster.testing import LocalCluster
 from cluster.wire.frames import GIVEN, REDELIVERED
 from cluster.wire.sequences import Ranges
-from tests.properties.durable_support import BIG, Home, chunk
-from tests.unit.connection_point.durable.support import crash, cut, durable, gauge, take
-from tests.unit.conversation import conversation
-from tests.waiting import until
+from tests.support.cluster.durable import crash, cut, durable, gauge, take
+from tests.support.cluster.durable_home import BIG, Home, chunk
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 P = ("p", 3)
 

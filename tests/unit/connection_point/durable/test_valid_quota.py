@@ -4,8 +4,8 @@ from cluster.config import Config, Durable
 from cluster.connection_point.durable import session
 from cluster.connection_point.valid import initial_delivery
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import durable, gauge
-from tests.unit.conversation import conversation
+from tests.support.cluster.durable import durable, gauge
+from tests.support.conversation import conversation
 
 
 @conversation

@@ -9,7 +9,7 @@ from cluster.coordinator.queries import Queries
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, OPERATOR, Explained, ListClients, Peer
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
 
 SMALL = Config(layers=Layers(connection_points=2), flow=Flow(receive_window=2, queue_messages=4))
 

@@ -8,7 +8,7 @@ from cluster.connection_point.inspection import limit_watch
 from cluster.health import faults_in, verdict_lines, warnings_in
 from cluster.mqtt.packets import ConnackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.reasons import Reason
-from tests.unit.mqtt.site import PERSISTENT, Site
+from tests.support.mqtt.site import PERSISTENT, Site
 
 PAYLOAD = b'{"t": 9, "text": "%s"}' % (b"x" * 1000)
 

@@ -40,9 +40,9 @@ from cluster.testing import LocalCluster
 from cluster.verdict import judged
 from cluster.wire import frames
 from cluster.wire.columns import U32, U64
-from tests.unit.control import Control, layers
-from tests.unit.conversation import conversation
-from tests.unit.edge import NOW_US, Edge, publish, small_config
+from tests.support.cluster.connection_point import NOW_US, Edge, publish, small_config
+from tests.support.cluster.coordinator import Control, layers
+from tests.support.conversation import conversation
 
 # What is remembered --------------------------------------------------------------------------------------------------
 

@@ -12,12 +12,12 @@ from cluster.connection_point import channel
 from cluster.messages import EXIT_POINT, Acknowledge, FoldsTaken, HandFolds, Peer
 from cluster.testing import LocalCluster
 from cluster.wire import frames
+from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, gauge, publish
+from tests.support.cluster.peer import relayed
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
-from tests.unit.connection_point.durable.support import LEAVER, OTHER, QUICK, Tap, gauge, publish
-from tests.unit.connection_point.peer import relayed
 from tests.unit.connection_point.rules.folds_support import KNOWING, edge_with
-from tests.unit.conversation import conversation
-from tests.waiting import until
 
 
 @asynccontextmanager

@@ -25,10 +25,10 @@ from cluster.messages import (
 from cluster.wire import frames
 from cluster.wire.columns import UINT64, pack
 from cluster.wire.frames import INITIAL_VALID
-from tests.unit.connection_point.durable.support import greet, live_here
+from tests.support.cluster.connection_point import Edge, deliver, small_config
+from tests.support.cluster.durable import greet, live_here
+from tests.support.cluster.views import prepare, view
 from tests.unit.connection_point.valid.valid_disk_support import Bench
-from tests.unit.edge import Edge, deliver, small_config
-from tests.unit.views import prepare, view
 
 COORDINATOR, AP0 = COORDINATOR_PEER, Peer(ACCESS_POINT, 0)
 

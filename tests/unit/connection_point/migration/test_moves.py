@@ -40,8 +40,8 @@ from cluster.messages import (
 )
 from cluster.view import View
 from cluster.wire import frames
-from tests.unit.edge import Edge, deliver, hello, publish, small_config
-from tests.unit.views import prepare, view
+from tests.support.cluster.connection_point import Edge, deliver, hello, publish, small_config
+from tests.support.cluster.views import prepare, view
 
 AP0, AP1, AP2 = (Peer(ACCESS_POINT, slot) for slot in range(3))
 

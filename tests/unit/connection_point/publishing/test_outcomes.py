@@ -26,8 +26,8 @@ from cluster.messages import (
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import series_of
 from cluster.testing import LocalCluster
-from tests.unit.conversation import conversation
-from tests.unit.edge import Edge, publish
+from tests.support.cluster.connection_point import Edge, publish
+from tests.support.conversation import conversation
 
 OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome_repeated", "abandoned", "in_flight")
 

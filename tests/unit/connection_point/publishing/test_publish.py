@@ -8,7 +8,7 @@ import pytest
 
 from cluster.messages import ACCESS_POINT, Peer, Publications, Run, Stored
 from cluster.wire import frames
-from tests.unit.edge import NOW_US, Edge, hello, packed, publish, small_config
+from tests.support.cluster.connection_point import NOW_US, Edge, hello, packed, publish, small_config
 
 ACCESS = Peer(ACCESS_POINT, 0)
 

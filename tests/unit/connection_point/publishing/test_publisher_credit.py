@@ -11,7 +11,7 @@ from cluster.config import Config, Flow
 from cluster.messages import COORDINATOR_PEER, Received, Users
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.wire import frames
-from tests.unit.edge import Edge, hello, publish
+from tests.support.cluster.connection_point import Edge, hello, publish
 
 WINDOW = Config().flow.publish_window
 

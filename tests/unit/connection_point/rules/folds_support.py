@@ -11,7 +11,7 @@ from cluster.config import Config, FoldingSettings
 from cluster.connection_point.journal import Recovered
 from cluster.messages import JournalRestored
 from cluster.wire import frames
-from tests.unit.edge import NOW_US, Edge, hello, small_config
+from tests.support.cluster.connection_point import NOW_US, Edge, hello, small_config
 
 DEFAULT = FoldingSettings()
 SOON = Config(folding=FoldingSettings(grace_ms=50, parts=20))

@@ -15,9 +15,9 @@ from cluster.errors import FilterError, RefusedError
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Delivered, Received, Recover, Resume
 from cluster.testing import LocalCluster
 from cluster.wire import frames
+from tests.support.cluster.connection_point import Edge, hello
+from tests.support.conversation import conversation
 from tests.unit.connection_point.rules.folds_support import KNOWING, SOON, edge_with, take, users
-from tests.unit.conversation import conversation
-from tests.unit.edge import Edge, hello
 
 
 def gauges(cluster: LocalCluster) -> dict[str, int]:

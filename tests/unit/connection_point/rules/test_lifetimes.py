@@ -9,10 +9,10 @@ import pytest
 
 from cluster.errors import FilterError
 from cluster.testing import LocalCluster
-from tests.unit.connection_point.durable.support import QUICK, gauge
-from tests.unit.conversation import conversation
-from tests.unit.folding.cases import MODES, Case, SimulatedCluster, check, series
-from tests.waiting import until
+from tests.support.cluster.durable import QUICK, gauge
+from tests.support.conversation import conversation
+from tests.support.rules.cases import MODES, Case, SimulatedCluster, check, series
+from tests.support.waiting import until
 
 READINGS = series("x", {10: 1, 50: 2, 70: 3, 110: 4, 130: 5}, k="A")
 

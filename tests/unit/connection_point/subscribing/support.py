@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cluster.messages import (
     client_key,
     subscription_id,
 )
-from tests.unit.edge import Edge
+from tests.support.cluster.connection_point import Edge
 
 
 def sent_changes(cluster):

@@ -11,11 +11,11 @@ from cluster.client.loop_thread import LoopThread
 from cluster.connection_point.subscribing.context import filters
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
-from tests.unit.client.support import serving
-from tests.unit.connection_point.durable.support import HOME, QUICK, crash, cut, durable, gauge
+from tests.support.clients.server import serving
+from tests.support.cluster.durable import HOME, QUICK, crash, cut, durable, gauge
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 from tests.unit.connection_point.subscribing.support import sent_changes
-from tests.unit.conversation import conversation
-from tests.waiting import until
 
 AROUND = "near(lat, lon, $lat, $lon, 500)"
 both_sessions = pytest.mark.parametrize("is_durable", [False, True])

@@ -12,8 +12,8 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 from cluster.testing import LocalCluster
 from tests.sim import context_mutants
 from tests.sim.mutants import applied
-from tests.unit.connection_point.durable.support import HOME
-from tests.unit.conversation import conversation
+from tests.support.cluster.durable import HOME
+from tests.support.conversation import conversation
 
 assert context_mutants, "its mutants are entered on import"
 

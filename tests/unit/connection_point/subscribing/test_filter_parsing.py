@@ -24,8 +24,8 @@ from cluster.messages import (
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire.frames import Define, Done, Goodbye, Refused, SetContext, Subscribe
+from tests.support.cluster.connection_point import Edge
 from tests.unit.connection_point.support import asked, edge_for, enter
-from tests.unit.edge import Edge
 
 WIDE = "district == 3 and " + " and ".join(f"(a{number} > 1 or b{number} < 2)" for number in range(6))
 LONG = f"name == '{'x' * 500}'"

@@ -6,8 +6,8 @@ import pytest
 
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
-from tests.unit.conditions.helpers import rest
-from tests.unit.conversation import conversation
+from tests.support.conversation import conversation
+from tests.support.rules.conditions import rest
 
 LARGE = f"n > 0 or text == '{'x' * 400}'"
 """A filter sized so that two fit in the quota."""

@@ -7,10 +7,10 @@ from cluster.config import Config
 from cluster.language import encode_normal
 from cluster.messages import MATCHER, ChangeSubscriptions, SubscriptionChange
 from cluster.wire import frames
+from tests.support.cluster.connection_point import Edge
+from tests.support.cluster.views import view
 from tests.unit.connection_point.subscribing.support import ACCESS, answer, crowd, sent
 from tests.unit.connection_point.support import recover
-from tests.unit.edge import Edge
-from tests.unit.views import view
 
 LARGE = encode_normal(parse(" and ".join(f"(a{n} > 1 or b{n} < 2)" for n in range(10))).normal_form)
 """A filter of about 100 kB when encoded."""

@@ -32,8 +32,8 @@ from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.users.permission import Permission
 from cluster.wire import columns, frames
-from tests.properties.language_support import near_values, random_attributes, random_tree
-from tests.unit.edge import NOW_US, Edge, deliver, hello
+from tests.support.cluster.connection_point import NOW_US, Edge, deliver, hello
+from tests.support.rules.filters import near_values, random_attributes, random_tree
 
 pack = msgspec.msgpack.encode
 

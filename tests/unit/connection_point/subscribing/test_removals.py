@@ -16,10 +16,10 @@ from cluster.messages import (
     SubscriptionChange,
 )
 from cluster.wire import frames
+from tests.support.cluster.connection_point import Edge
+from tests.support.cluster.views import view
 from tests.unit.connection_point.subscribing.support import ACCESS, HELD, answer, crowd, sent
 from tests.unit.connection_point.support import recover, resume
-from tests.unit.edge import Edge
-from tests.unit.views import view
 
 
 def remove_all(edge: Edge, first: list[SubscriptionChange]) -> list[int]:

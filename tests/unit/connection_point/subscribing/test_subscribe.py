@@ -22,7 +22,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.wire import frames
-from tests.unit.edge import Edge, hello, publish
+from tests.support.cluster.connection_point import Edge, hello, publish
 
 ACCESS = Peer(ACCESS_POINT, 0)
 

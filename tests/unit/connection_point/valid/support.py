@@ -1,4 +1,4 @@
-"""Small helpers that the tests in this folder share, also with other folders."""
+"""Small helpers that the tests in this folder share."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from cluster.config import Config, Layers, ValidSettings
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.messages import Log
 from cluster.testing import LocalCluster
+from tests.support.conversation import conversation
 from tests.unit.connection_point.valid.support import gauge, valid
-from tests.unit.conversation import conversation
 
 TEN = [ValidSettings(publications=10), ValidSettings(bytes=4100)]
 

@@ -14,9 +14,9 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Send, 
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
+from tests.support.conversation import conversation
+from tests.support.mqtt.many_devices import Fleet
 from tests.unit.connection_point.valid.support import take
-from tests.unit.conversation import conversation
-from tests.unit.mqtt.many_devices_support import Fleet
 
 SUBSCRIBE = SubscribePacket(1, (TopicRequest("t", 0),))
 ORIGIN = ("sensor", 7)

@@ -27,10 +27,10 @@ from cluster.messages import (
 )
 from cluster.testing import LocalCluster
 from cluster.wire import frames
+from tests.support.cluster.connection_point import NOW_US, START_MS, packed
+from tests.support.conversation import conversation
 from tests.unit.connection_point.valid.support import gauge, valid
 from tests.unit.connection_point.valid.valid_disk_support import EVERYTHING, MINUTE_MS, Bench
-from tests.unit.conversation import conversation
-from tests.unit.edge import NOW_US, START_MS, packed
 
 MANY = Config(layers=Layers(connection_points=3, access_points=2, matchers=2, exit_points=2))
 

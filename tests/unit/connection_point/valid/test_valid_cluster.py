@@ -13,9 +13,9 @@ from cluster import RejectedError
 from cluster.config import Config, Flow, Layers, ValidSettings
 from cluster.messages import CONNECTION_POINT, Tick
 from cluster.testing import LocalCluster
-from tests import manual
+from tests.support import manual
+from tests.support.conversation import conversation
 from tests.unit.connection_point.valid.support import gauge, rest, take
-from tests.unit.conversation import conversation
 
 MANY = Layers(connection_points=3, access_points=2, matchers=2, exit_points=2)
 

@@ -35,14 +35,14 @@ from cluster.messages import (
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from tests.unit.connection_point.durable.support import QUICK, crash
+from tests.support.cluster.connection_point import NOW_US, START_MS, packed, publish
+from tests.support.cluster.durable import QUICK, crash
+from tests.support.cluster.views import view
+from tests.support.conversation import conversation
+from tests.support.waiting import until
 from tests.unit.connection_point.support import recover, resume
 from tests.unit.connection_point.valid.support import gauge, rest, take
 from tests.unit.connection_point.valid.valid_disk_support import MINUTE_MS, OTHER, Bench
-from tests.unit.conversation import conversation
-from tests.unit.edge import NOW_US, START_MS, packed, publish
-from tests.unit.views import view
-from tests.waiting import until
 
 
 def test_what_is_valid_is_acknowledged_when_it_is_on_disk() -> None:

@@ -22,9 +22,9 @@ from cluster.messages import (
 )
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import frames
-from tests.unit.connection_point.peer import from_peer, relayed
-from tests.unit.edge import NOW_US, START_MS, Edge, packed
-from tests.unit.views import view
+from tests.support.cluster.connection_point import NOW_US, START_MS, Edge, packed
+from tests.support.cluster.peer import from_peer, relayed
+from tests.support.cluster.views import view
 
 MINUTE_MS = 60_000
 OTHER = 1

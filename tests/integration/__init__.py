@@ -1,0 +1,1 @@
+"""Tests with a real broker or server on loopback, without Ray or Spark. The folders mirror the source."""

@@ -1,0 +1,207 @@
+"""A detached cluster without Ray: its coordinator runs on this event loop, with a real lease and a real store."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from actors import admin_client, cluster_services, detached
+from actors.admin_client import open_admin, read_status
+from actors.cluster_services import ClusterServices
+from actors.commands.choosing import chosen_url
+from actors.startup import run_record
+from actors.startup.run_files import RunFile, read_run_file, run_path
+from actors.startup.run_record import LAUNCH, NotRunning, launch_lock, read_record
+from actors.storage.database import StoreUnavailable
+from actors.storage.lease import Candidate, LeaseTable, run_id
+from actors.storage.shared_store import open_store
+from actors.storage.stored_users import change_users
+from cluster.config import ClientPort, Config, MqttSettings
+from cluster.coordinator.lease import Lease
+from cluster.errors import KittiwakeError
+from cluster.users.document import User, UsersDocument, decode, encode
+from tests.integration.commands.user_store_support import Machine
+from tests.support.brokers.shells import LOOPBACK, PATIENT, SECRET, Sockets
+from tests.support.conversation import conversation
+from tests.support.storage import text_with
+from tests.support.users.cluster import UserCluster
+from tests.support.waiting import until
+
+DETACHED = "ray: {address: auto, lane_host: 127.0.0.1}\nweb: {enabled: false}\n"
+
+
+@pytest.fixture
+def machines(tmp_path, store_url, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    for module in (cluster_services, detached, run_record):
+        monkeypatch.setattr(module, "POLL_S", 0.01)
+    monkeypatch.setattr(cluster_services, "RayFacts", lambda: SimpleNamespace(read=dict))
+    monkeypatch.setattr(cluster_services, "kill_actors", lambda: None)
+    monkeypatch.setattr(cluster_services, "kill_self", lambda: None)
+    return [Machine(tmp_path / name, store_url, DETACHED) for name in ("one", "other")]
+
+
+@contextlib.asynccontextmanager
+async def coordinator(config, folder):
+    """Run a cluster whose coordinator takes and renews the lease. Leaving the block is like losing its machine."""
+    folder.mkdir()
+    local = Config(data_directory=str(folder), client_port=ClientPort(port=0), mqtt=MqttSettings(False), timing=PATIENT)
+    cluster = Sockets(local, folder)
+    await cluster.start()
+    with open_store(config) as store:
+        table = LeaseTable(store.postgres, Candidate("coordinator", "node", LOOPBACK, 1))
+        table.create()
+        lease = table.take(table.read(), run_id(SECRET), folder.name)._replace(port=cluster._address[1])
+        table.renew(lease)
+
+        async def renew():
+            while True:
+                await asyncio.sleep(0.02)
+                table.renew(lease)
+
+        async def end():
+            cluster.ended.append("everything")
+            await services.close()
+
+        renewing = asyncio.create_task(renew())
+        services = ClusterServices(config, SECRET, None, cluster._address, cluster.coordinator.environment, end)
+        try:
+            await until(lambda: read_record(store) and read_record(store).port == lease.port)
+            yield cluster
+        finally:
+            renewing.cancel()
+            await services.close()
+            await cluster.close()
+
+
+@conversation
+async def test_commands_follow_the_coordinator_and_work_without_the_store(machines, tmp_path, monkeypatch):
+    one, other = machines
+
+    def unreachable(config):
+        raise StoreUnavailable("no route")
+
+    with pytest.raises(NotRunning, match="no cluster 'city' runs"):
+        open_admin(other.config)
+    async with coordinator(one.config, tmp_path / "first"):
+        admin = open_admin(other.config)
+        first = await admin.status()
+    async with coordinator(one.config, tmp_path / "second") as cluster:
+        assert (await admin.status())["members"] != first["members"]
+        monkeypatch.setattr(admin_client, "locate", unreachable)
+        assert (await read_status(other.config))["state"] == "serving"
+        monkeypatch.setenv("KITTIWAKE_CONFIG", str(other.path))
+        assert [await asyncio.to_thread(chosen_url)] == cluster.doors
+    with pytest.raises(KittiwakeError, match=r"does not answer: .*the store cannot be asked: no route"):
+        await read_status(other.config)
+    assert read_run_file(other.config).secret not in repr(read_run_file(other.config))
+
+
+@conversation
+async def test_the_coordinator_applies_stored_users_without_any_command(machines, tmp_path):
+    one, other = machines
+
+    def users_of(cluster):
+        document = cluster.coordinator._shared.stored.users.document
+        return document and list(decode(document).users)
+
+    with open_store(other.config) as store:
+        async with coordinator(one.config, tmp_path / "first") as cluster:
+            change_users(store, lambda stored: replace(stored, text=text_with("anna")))
+            await until(lambda: users_of(cluster) == ["anna"])
+        change_users(store, lambda stored: replace(stored, text=text_with("ben")))
+        async with coordinator(one.config, tmp_path / "second") as cluster:
+            await until(lambda: users_of(cluster) == ["ben"])
+
+
+@conversation
+async def test_an_older_revision_of_the_users_never_replaces_a_newer_one():
+    admin = UserCluster().admin
+    newer = await admin.users(encode(UsersDocument()), revision=2)
+    older = await admin.users(encode(UsersDocument(users={"anna": User(role="")})), revision=1)
+    assert older["version"] == newer["version"] == 1
+
+
+@conversation
+async def test_up_attaches_and_names_the_changed_keys_and_stop_ends_the_cluster(machines, tmp_path):
+    one, other = machines
+    changed = replace(one.config, timing=PATIENT)
+    async with coordinator(one.config, tmp_path / "first") as cluster:
+        said = []
+        assert (await detached.start_or_attach(one.config, fresh=False, say=said.append)).endpoints == cluster.doors
+        assert not any("NOT APPLIED" in line for line in said)
+        await detached.start_or_attach(changed, fresh=False, say=said.append)
+        assert any("in timing.role_lost_ms. To apply it, run `kittiwake stop`" in line for line in said)
+        with pytest.raises(KittiwakeError, match="must precede --fresh"):
+            await detached.start_or_attach(one.config, fresh=True, say=said.append)
+        await detached.stop_detached(other.config, said.append)
+        assert cluster.ended == ["everything"]
+    with pytest.raises(NotRunning):
+        await read_status(one.config)
+    assert not run_path(one.config).exists()
+
+
+@conversation
+async def test_stop_cleans_up_when_no_coordinator_is_left(machines, tmp_path, monkeypatch):
+    one, other = machines
+    killed = []
+
+    async def kill_remains(config, say):
+        killed.append(config.name)
+
+    monkeypatch.setattr(detached, "DEAD_S", 0)
+    monkeypatch.setattr(detached, "_kill_remains", kill_remains)
+    async with coordinator(one.config, tmp_path / "first"):
+        pass
+    await detached.stop_detached(other.config, lambda _: None)
+    with open_store(one.config) as store:
+        assert (killed, read_record(store)) == (["city"], None)
+        assert run_record.is_stop_requested(store, RunFile("city", 0, "", 0, SECRET.hex(), []))
+
+
+@conversation
+async def test_one_command_at_a_time_holds_the_launch_lock_and_an_abandoned_lock_is_taken(machines, monkeypatch):
+    steps = []
+
+    async def launch(machine):
+        with open_store(machine.config) as store:
+            async with launch_lock(store):
+                steps.append("in")
+                await asyncio.sleep(0.05)
+                steps.append("out")
+
+    await asyncio.gather(*map(launch, machines))
+    with open_store(machines[0].config) as store:
+        assert store.documents.get(LAUNCH) is None
+        store.documents.put(LAUNCH, b"a command that died")
+    monkeypatch.setattr(run_record, "ABANDONED_S", 0.02)
+    await launch(machines[0])
+    assert steps == ["in", "out"] * 3
+
+
+@conversation
+async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch):
+    handed_over = Lease(term=1, run="city", released=True)
+    reads = iter([handed_over, handed_over, Lease(term=2, run="city", released=False), Lease(term=2)])
+    monkeypatch.setattr("actors.storage.lease.read_lease", lambda _: next(reads))
+    monkeypatch.setattr(run_record, "POLL_S", 0)
+    store = SimpleNamespace(postgres=None)
+    assert await run_record.has_coordinator(store, 60)
+    assert not await run_record.has_coordinator(store, 60)  # the cluster has stopped
+
+
+@conversation
+async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(machines, tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.sinks.supervisor.START_S", 0.05)
+    monkeypatch.setattr(ClusterServices, "_run_sinks", lambda _: asyncio.sleep(0))
+    config = machines[0].config
+    async with coordinator(config, tmp_path / "first"):
+        for state in ("starting", "retrying"):
+            said, row = [], {"state": state, "has_queue": state == "retrying"}
+            await open_admin(config).sinks({"revision": "reloaded", "sinks": {"chat": row}})
+            await detached.start_or_attach(config, fresh=False, say=said.append)
+            assert any("sinks have not started" in line for line in said) == (state == "starting")

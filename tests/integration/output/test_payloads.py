@@ -1,0 +1,116 @@
+"""`output.payloads`: the original payloads through sealing, compaction, Spark's source, replay and sinks."""
+
+import json
+import random
+
+import aiomqtt
+import pytest
+from click.testing import CliRunner
+
+from actors.cli import main
+from cluster import connect
+from cluster.errors import ConfigError
+from cluster.output import adopting
+from cluster.output.disk import LocalDisk
+from cluster.output.reader import open_log
+from cluster.output.tidying import TidySettings
+from cluster.wire.content import Content
+from tests.support.brokers.edge import edge_broker, edge_config, write_users
+from tests.support.conversation import conversation
+from tests.support.output.commands import write
+from tests.support.output.source import read
+from tests.support.sinks import Receiver, running
+from tests.support.waiting import until
+
+PAYLOADS = [b"21.70", b'{"ENERGY": {"Power": 4}}', b"\xff\x00\x01\x02", b"\nline", "é".encode() * 50_000]
+OUTPUT = {"path": "output", "all": True, "payloads": True, "segment_age_s": 0.05}
+
+
+def test_segments_with_and_without_payloads_mix_and_merge(tmp_path):
+    messages = [(Content(payload=one, expires_s=1), {"topic": "t", "n": 1}) for one in PAYLOADS]
+    write(tmp_path, messages[:2], keeps=False)
+    write(tmp_path, messages, keeps=True, seals=False)
+    disk = LocalDisk(tmp_path)
+    adopting.seal_ended(disk, disk, 0.0)  # knows no configuration
+    write(tmp_path, messages[:1], keeps=False)
+    for segments in (3, 1):
+        assert len(open_log(str(tmp_path)).segments()) == segments
+        assert [row["payload"] for row in read(tmp_path, columns="payload")] == [None, None, *PAYLOADS, None]
+        assert [row["strings"] for row in read(tmp_path, filter="topic matches '+'")] == [[("topic", "t")]] * 8
+        assert "payload" not in read(tmp_path)[0]
+        adopting.compact(disk, disk, TidySettings().below_bytes, TidySettings().to_bytes, 0.0)
+    rows = [
+        json.loads(line) for line in CliRunner().invoke(main, ["output", "tail", str(tmp_path)]).stdout.splitlines()
+    ]
+    assert all(row["attributes"] == {"topic": "t", "n": 1} for row in rows)
+    assert ("payload" in rows[0], rows[2]["payload"], rows[4]["payload_base64"]) == (False, "21.70", "/wABAg==")
+
+
+def test_cost_in_bytes_per_reading(tmp_path):
+    """Prints the table of docs/reference/matched-output.md with `pytest -s`."""
+    rng, count = random.Random(1), 10_000
+
+    def number():
+        value = round(rng.gauss(20, 5), 2)
+        return f"{value:.2f}".encode(), {"value": value}
+
+    def document():
+        values = {name: round(rng.gauss(50, 20), 1) for name in ("temperature", "humidity", "pressure", "battery")}
+        values["linkquality"] = rng.randrange(256)
+        return json.dumps(values).encode(), values
+
+    for name, make in {"number": number, "JSON": document, "binary": lambda: (rng.randbytes(32), {})}.items():
+        made = [make() for _ in range(count)]
+        messages = [(Content(payload=one), rest | {"topic": f"sensors/{rng.randrange(100)}"}) for one, rest in made]
+        sizes = []
+        for keeps in (False, True):
+            write(folder := tmp_path / f"{name}{keeps}", messages, keeps=keeps)
+            sizes.append(sum(one.bytes for one in open_log(str(folder)).segments()) / count)
+        payload = sum(len(one) for one, _ in made) / count
+        print(f"{name}: payload {payload:.0f} bytes, row {sizes[0]:.0f} without and {sizes[1]:.0f} with it")
+        assert sizes[0] < sizes[1] < sizes[0] + 1.5 * payload
+
+
+@conversation
+async def test_a_replay_and_a_sink_that_reads_it_get_the_original_bytes(tmp_path):
+    write_users(tmp_path, ana={"publish": "all", "receive": "topic matches '+/t/#'", "past": "all"})
+    async with Receiver() as receiver:
+        sinks = {"a": {"filter": "topic matches '+/t/#' since 1h", "webhook": {"url": receiver.url, "payload": True}}}
+        async with edge_broker(tmp_path, output=OUTPUT, sinks=sinks) as broker:
+            port = int(broker.mqtt_addresses[0].rpartition(":")[2])
+            async with aiomqtt.Client("127.0.0.1", port, username="ana", password="ana") as device:
+                await device.publish("a/b/t/refused", b"1", qos=1)
+                for payload in PAYLOADS:
+                    await device.publish("a/t/1", payload, qos=1)
+                await device.subscribe("where/true since 1h/#", qos=1)
+                assert [(await anext(device.messages)).payload for _ in PAYLOADS] == PAYLOADS
+            async with connect(broker.url, user="ana", password="ana") as client:
+                past = [one async for one in await client.subscribe("true", since="1h", before="now")]
+                assert [one.content for one in past] == PAYLOADS
+                assert past[0].attributes == {"topic": "a/t/1", "value": 21.7}
+            async with running(broker, "a"):
+                await until(lambda: len(receiver.accepted) == len(PAYLOADS))
+    bodies = [json.loads(one.body) for one in receiver.accepted]
+    assert (bodies[0]["payload"], bodies[2]["payload_base64"]) == ("21.70", "/wABAg==")
+
+
+def test_a_sink_cannot_ask_for_payloads_that_its_backlog_would_lack(tmp_path):
+    sink = {"filter": "*", "webhook": {"url": "http://127.0.0.1:1/", "payload": True}}
+    edge_config(tmp_path, sinks={"a": sink})
+    with pytest.raises(ConfigError, match=r"sinks.a.webhook.payload: needs output.payloads: true"):
+        edge_config(tmp_path, sinks={"a": sink}, output={"path": "output"})
+
+
+@conversation
+async def test_a_replay_of_a_split_message_gives_a_role_only_its_readings(tmp_path):
+    write_users(tmp_path, ana={"publish": "all", "receive": "id == 'a'", "past": "all"})
+    mqtt = {"payloads": [{"topic": "t", "split": True}]}
+    async with edge_broker(tmp_path, output=OUTPUT, mqtt=mqtt) as broker:
+        port = int(broker.mqtt_addresses[0].rpartition(":")[2])
+        async with aiomqtt.Client("127.0.0.1", port, username="ana", password="ana") as device:
+            await device.publish("t", b'[{"id": "b", "n": 1}, {"id": "a", "n": 2}]', qos=1)
+            await device.subscribe("where/true since 1h/#", qos=1)
+            assert json.loads((await anext(device.messages)).payload) == {"id": "a", "n": 2}
+        async with connect(broker.url, user="ana", password="ana") as client:
+            past = await client.subscribe("true", since="1h", before="now")
+            assert [json.loads(one.content) async for one in past] == [{"id": "a", "n": 2}]

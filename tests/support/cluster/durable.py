@@ -1,0 +1,123 @@
+"""Connects, disconnects and crashes durable sessions."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from cluster.client import Client, Subscription
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    Died,
+    HomeFound,
+    Message,
+    Peer,
+    Received,
+    Relay,
+)
+from cluster.testing import LocalCluster
+from cluster.wire import frames
+from tests.support.cluster.connection_point import Edge
+from tests.support.cluster.peer import content_of
+
+HOME = Peer(CONNECTION_POINT, 0)
+QUICK: dict[str, Any] = {"backoff_s": (0.001, 0.01)}
+OUTAGE_S = 0.1
+"""How long after a crash the coordinator learns of it. Clients fail to reconnect several times meanwhile."""
+
+
+def durable(local: LocalCluster, client_id: str = "lab", **options: Any) -> Client:
+    """Return a client with a durable session."""
+    return local.connect(client_id, **({"durable": True} | QUICK | options))
+
+
+def cut(local: LocalCluster, client: Client) -> None:
+    """Drop the client's connection, as a network failure would."""
+    assert client._channel.link is not None
+    assert client._channel.link._transport is not None
+    client._channel.link._transport.abort()
+
+
+def crash(local: LocalCluster, peer: Peer) -> None:
+    """Kill a connection point and close its sockets. The death is then reported to the coordinator, as Ray does."""
+    died = Died(peer, local._assembly.incarnations[peer], "killed by the test")
+
+    def report() -> None:
+        if not local._closed:
+            local._assembly.feed(COORDINATOR_PEER, died)
+            local._schedule()
+
+    asyncio.get_running_loop().call_later(OUTAGE_S, report)
+    for key in [key for key in local._sockets if key[0] == peer]:
+        local._sockets[key].cut()
+    local._assembly.crash(peer)
+    local._schedule()
+
+
+async def publish(client: Client, *values: int) -> None:
+    for value in values:
+        await client.publish({"n": value})
+
+
+async def take(subscription: Subscription, count: int) -> list[tuple[int, bool]]:
+    """Read `count` notifications and return (n, redelivered) for each."""
+    return [
+        (int(one.attributes["n"] or 0), one.redelivered) for one in [await anext(subscription) for _ in range(count)]
+    ]
+
+
+def gauge(local: LocalCluster, name: str) -> int:
+    roles = local._assembly.roles
+    return sum(role.machine.gauges()[name] for peer, role in roles.items() if peer.layer == CONNECTION_POINT)
+
+
+def greet(edge: Edge, client_id: str = "lab", *, max_deliver: int = 0) -> int:
+    """Connect and send Hello for a durable session; return the connection."""
+    connection = edge.connect()
+    edge.say(connection, frames.Hello(frames.VERSION, client_id, 5, 10, durable=True, max_deliver=max_deliver))
+    return connection
+
+
+def live_here(edge: Edge, connection: int, client_id: str = "lab") -> None:
+    """Simulate the coordinator assigning the session to this connection point."""
+    edge.feed(Received(COORDINATOR_PEER, HomeFound(client_id, connection, edge.slot, "")))
+    edge.drain()
+
+
+LEAVER, OTHER = Peer(CONNECTION_POINT, 1), Peer(CONNECTION_POINT, 0)
+
+
+class Tap:
+    """Intercepts migration messages. `at`: hooks by type, which decide whether to deliver its first message. `held`:
+    delayed messages from exit points to the source. `lost`: the connection point whose messages are dropped.
+    """
+
+    def __init__(self, local: LocalCluster) -> None:
+        self.seen: list[Any] = []
+        self.at: dict[type, Any] = {}
+        self.held: list[tuple[Peer, Peer, Message]] | None = None
+        self.lost = -1
+        self.dropped = 0
+        self._put = local._assembly._put
+        local._assembly._put = self.put  # type: ignore[method-assign]
+
+    def put(self, sender: Peer, receiver: Peer, message: Message) -> None:
+        if isinstance(message, Relay) and sender.layer == CONNECTION_POINT:
+            self.seen.append(content_of(message))
+            if self.lost == message.receiver:
+                self.dropped += 1
+                return
+            act = self.at.pop(type(self.seen[-1]), None)
+            if act is not None and not act():
+                return
+        if self.held is not None and sender.layer == EXIT_POINT and receiver == LEAVER:
+            self.held.append((sender, receiver, message))
+            return
+        self._put(sender, receiver, message)
+
+    def let_go(self) -> None:
+        held, self.held = self.held, None
+        for one in held or []:
+            self._put(*one)

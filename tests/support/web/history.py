@@ -1,0 +1,29 @@
+"""Stores readings for the map's history, and reads its charts."""
+
+from cluster.config import config_from
+from cluster.output.disk import LocalDisk
+from cluster.output.rows import Row
+from tests.support.output.written_rows import write_rows
+
+START = 1_483_228_800
+
+ACCEPTED_US = 1_700_000_000_000_000
+
+
+def config_of(folder):
+    web = {"readings": {"timezone": "Europe/Madrid"}}
+    return config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "web": web})
+
+
+def reading(seconds, no2, station="Retiro", **others):
+    return {"station": station, "time": START + seconds, "no2": no2, "lat": 40.4, "lon": -3.7, **others}
+
+
+def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city"):
+    rows = [Row(0, 1, publisher, 1, 1, None, accepted_us, accepted_us, one, [], []) for one in readings]
+    write_rows(LocalDisk(folder / "output"), slot, rows)
+
+
+async def values(history, days=7, quantity="no2"):
+    await history.catch_up()
+    return [point.value for point in (await history.chart("Retiro", quantity, days)).points]
