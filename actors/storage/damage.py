@@ -25,6 +25,7 @@ from cluster.coordinator.stored_state import encode_state
 from cluster.health import OUTBOX_RECENT_S
 from cluster.helpers.files import sync_folder
 from cluster.output import manifest
+from cluster.output.continuity import REMEDY, check_manifests
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 
@@ -76,18 +77,17 @@ def replace_damaged_state(directory: Path, output: Path | None = None) -> None:
     """Move a stopped broker's damaged databases aside. The caller must own the directory. Raises StoreError.
 
     Args:
-        output: The folder of the matched output. If it is in `directory`, a damaged manifest moves all of it aside,
-            because a new log would delete the segments that no manifest lists.
+        output: The folder of the matched output. If it is in `directory`, a damaged, missing or outdated manifest
+            moves all of it aside, because no writer continues such a log.
     """
 
     def read_manifests(disk: LocalDisk) -> None:
         try:
-            for slot in manifest.slots_in(disk):
-                manifest.read_newest(disk, slot)
+            check_manifests(disk, disk)
         except OutputError as error:
             if error.expected == manifest.FORMAT:  # a newer version has written it
                 raise
-            raise DamagedFile(str(error)) from error
+            raise DamagedFile(str(error).removesuffix(f"; {REMEDY}")) from error
 
     def read_coordinator() -> None:
         with contextlib.closing(CoordinatorStore(store_path(directory))) as store:

@@ -14,6 +14,7 @@ from actors.storage.database import StoreError
 from actors.storage.output_storage import output_places
 from actors.storage.store_output import StoreOutput
 from cluster.config import Config
+from cluster.output.continuity import check_manifests
 from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import OutputError
 from cluster.output.identity import id_files
@@ -58,6 +59,7 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
             for name in source.names(slot_folder(slot)):
                 if file_named(name.removeprefix("damaged-")) or name == PAYLOADS_FILE:
                     files[f"{slot_folder(slot)}/{name}"] = source.read(f"{slot_folder(slot)}/{name}")
+        check_manifests(disk, source)
         output.register(files)
         for path, data in files.items():
             if output.write_ahead.read(path) != data:

@@ -6,6 +6,7 @@ from contextlib import ExitStack, closing
 
 from actors.storage.locks import UNSUPPORTED
 from cluster.config import Config
+from cluster.output.continuity import check_manifests
 from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.running_lock import join
@@ -16,14 +17,16 @@ def join_output(config: Config) -> ExitStack:
 
     The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
     lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
-    cannot be taken.
+    cannot be taken, or if a local log's manifest is damaged, missing or outdated.
 
     With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
     """
     try:
         _set_permissions(config)
         if config.store.url is None and config.output_folder is not None:
-            return join(LocalDisk(config.output_folder))
+            disk = LocalDisk(config.output_folder)
+            check_manifests(disk, disk)
+            return join(disk)
         from actors.storage.output_storage import open_storage
 
         with closing(open_storage(config)) as storage:

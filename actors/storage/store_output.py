@@ -22,6 +22,7 @@ from cluster.config import Config
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import ReadOutput
 from cluster.output.adopting import STILL_WRITTEN, Adopted, Compacted, compact_slot, left_behind
+from cluster.output.continuity import check_manifests
 from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import FencedError, OutputError
 from cluster.output.manifest import FOLDER, STORE_MARKER, Claim, newest, slot_folder, slots_in
@@ -79,6 +80,8 @@ class StoreOutput:
             if any(left_behind(self._local, slot) for slot in slots_in(self._local)):
                 reason = "holds rows of the matched output that are not in the store: run `kittiwake store import`"
                 raise OutputError(reason, file=str(self._local))
+            self.check_writer()
+            check_manifests(self.disk, self._local)
             self.register({})
         return ExitStack()
 

@@ -9,6 +9,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     segments     writes Parquet segments
     decoding     reads segments in bounded memory
     manifest     the list of a slot's committed segments
+    continuity   detects a missing or outdated manifest
     identity     the log's ID, which readers save with their offsets
     slot_log     commits segments, and fences old writers
     publishing   copies manifests from a store to object storage

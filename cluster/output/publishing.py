@@ -11,6 +11,7 @@ it. Nothing that a writer sends there can therefore be allowed to do harm at any
 
 from __future__ import annotations
 
+from cluster.output.continuity import segment_files
 from cluster.output.disk import Disk, write_whole
 from cluster.output.errors import ObjectStorageError
 from cluster.output.identity import ensure_id
@@ -52,8 +53,13 @@ class ManifestPublisher:
     def _check_not_ahead(self, manifest: Manifest) -> None:
         """Refuse to continue a log of which the store has an outdated manifest, as after a restore from a backup."""
         found = read_newest(self._disk, manifest.slot)
-        if found.term >= manifest.term or found.next > manifest.next:
+        if found.lines:  # each start raises the term, and a compaction leaves `next` unchanged
+            is_ahead = any(self._disk.size(path) < 0 for path in manifest.segments.keys() - found.segments.keys())
+        else:  # a writer publishes before its first segment, so any segment has lost its manifest
+            files = segment_files(self._disk).values()
+            is_ahead = any(one.slot == manifest.slot and one.first >= manifest.next for one in files)
+        if is_ahead or found.term >= manifest.term or found.next > manifest.next:
             raise ObjectStorageError(
-                f"{self._disk}: slot {manifest.slot} has a newer manifest than the store: another writer has taken "
-                "over, or the store was restored from a backup and needs a new output.path"
+                f"{self._disk}: slot {manifest.slot} has newer segments or a newer manifest than the store: another "
+                "writer has taken over, or the store was restored from a backup and needs a new output.path"
             )

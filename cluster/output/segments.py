@@ -8,7 +8,6 @@ then may a manifest list it. Names are never reused. Only one row group and the 
 
 from __future__ import annotations
 
-import re
 import zlib
 from collections.abc import Iterable, Iterator
 
@@ -34,18 +33,6 @@ STEP_ROWS = 4096
 
 COMPRESSION_LEVEL = 1
 """The zstd level. Level 3 made the Madrid data only 4 % smaller, and took 1.6 times as long."""
-
-
-def term_of(path: str) -> int:
-    """Return the term of the writer that created a segment file, or 0 if the file's name does not state one."""
-    found = re.search(r"-(\d+)\.\d+\.parquet$", path)
-    return int(found[1]) if found else 0
-
-
-def slot_of(name: str) -> int | None:
-    """Return the slot of a finished segment file, or None if the name is that of another file."""
-    found = re.fullmatch(r"(\d{5,})-.+\.parquet", name)
-    return int(found[1]) if found else None
 
 
 def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:

@@ -39,6 +39,7 @@ from cluster.output.manifest import (
 )
 from cluster.output.publishing import ManifestPublisher
 from cluster.output.segments import by_day, write_segment
+from cluster.output.write_ahead import file_named
 
 
 class SlotLog:
@@ -83,7 +84,9 @@ class SlotLog:
                         expected=claim.incarnation,
                         found=held.incarnation,
                     )
-            self.manifest.term += 1
+            # Write-ahead files can outlive their manifest, and a repeated term would overwrite them.
+            used = [parts[1] for one in self._locks.names(self._folder) if (parts := file_named(one))]
+            self.manifest.term = max([self.manifest.term, *used]) + 1
             self.manifest.claim = claim
             self._begin(0)
 

@@ -26,9 +26,10 @@ from dataclasses import dataclass, field
 
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.messages.matched import Matched
+from cluster.output.continuity import check_manifest
 from cluster.output.disk import Disk, File, write_whole
 from cluster.output.loss_guard import LossGuard
-from cluster.output.manifest import Claim, Lost, slot_folder
+from cluster.output.manifest import STORE_MARKER, Claim, Lost, slot_folder
 from cluster.output.sealing import table_of_rows
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
@@ -113,6 +114,8 @@ class SlotWriter:
         self._payloads_path = f"{self._folder}/{PAYLOADS_FILE}"
         self._mutex = threading.Lock()
         self._syncing = threading.Lock()
+        if not is_store and disk.size(STORE_MARKER) < 0:  # otherwise `disk` has only copies of the manifest
+            check_manifest(disk, local, slot)
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
         self._number = 0
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0

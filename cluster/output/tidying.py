@@ -21,10 +21,11 @@ from typing import NamedTuple
 import msgspec
 import pyarrow as pa
 
+from cluster.output.continuity import segment_named
 from cluster.output.decoding import measure, read_batches
 from cluster.output.errors import ObjectStorageError, OutputError
 from cluster.output.manifest import Change, Segment, read_newest
-from cluster.output.segments import ROW_GROUP, term_of
+from cluster.output.segments import ROW_GROUP
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
@@ -142,14 +143,13 @@ class Tidying:
         are kept, because this writer may have been replaced without knowing it.
         """
         known = self._log.manifest.segments.keys() | {path for _, path in self._going}
-        mine = f"{self._log.slot:05d}-"
+        slot, term = self._log.slot, self._log.term
         folders = [name for name in self._log.disk.names("") if name.startswith("date=")]
         for folder in folders if days is None else folders[-days:]:
             keep_alive()
-            names = self._log.disk.names(folder)
-            left = [f"{folder}/{name}" for name in names if name.removeprefix("_").startswith(mine)]
-            orphans = [path for path in left if path not in known and term_of(path) <= self._log.term]
-            self._delete_later(orphans, now_s)
+            found = {f"{folder}/{name}": segment_named(name.removeprefix("_")) for name in self._log.disk.names(folder)}
+            own = [path for path, one in found.items() if one and one.slot == slot and one.term <= term]
+            self._delete_later([path for path in own if path not in known], now_s)
 
     def _expire(self, now_s: float) -> bool:
         settings, manifest = self._settings, self._log.manifest

@@ -17,13 +17,14 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from cluster.output.continuity import check_manifest, segment_files, segment_named
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.manifest import STORE_MARKER, Segment, read_newest, slot_folder, slots_in
 from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log
 from cluster.output.rows import int64s
-from cluster.output.segments import ROW_GROUP, by_day, slot_of
+from cluster.output.segments import ROW_GROUP, by_day
 from cluster.output.write_ahead import file_named, read_wal
 
 
@@ -59,8 +60,11 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
     rows = segments = 0
     publications = _Publications()
     listed: set[str] = set()
-    for slot in slots_in(disk):
+    # With a store, the writers' files are not in a local folder.
+    write_ahead = None if isinstance(local or disk, LocalDisk) and disk.size(STORE_MARKER) >= 0 else local or disk
+    for slot in sorted({*slots_in(disk), *(one.slot for one in segment_files(disk).values())}):
         try:
+            check_manifest(disk, write_ahead, slot)
             log.refresh_slot(slot)
         except OutputError as error:
             findings.append(Finding(True, slot, error.file, error.reason))
@@ -94,7 +98,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             segments += 1
         findings += offsets.findings(log, slot)
     findings += publications.findings()
-    findings += _check_unlisted(disk, local or disk, log, listed)
+    findings += _check_unlisted(disk, write_ahead, log, listed)
     findings += _check_write_ahead(local or disk, log)
     return Verified(rows, segments, findings)
 
@@ -210,19 +214,19 @@ def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray
             yield (names.dictionary[name].as_py(), int(instances.dictionary[instance].as_py())), sequences[group]
 
 
-def _check_unlisted(disk: Disk, local: ReadableDisk, log: Log, listed: set[str]) -> Iterator[Finding]:
+def _check_unlisted(disk: Disk, local: ReadableDisk | None, log: Log, listed: set[str]) -> Iterator[Finding]:
     paths = [
         f"{folder}/{name}" for folder in disk.names("") if folder.startswith("date=") for name in disk.names(folder)
     ]
     # A writer may have committed or deleted files, and stopped, since the check began.
-    stopped = {slot: read_newest(disk, slot).segments for slot in log.slots() if _has_stopped(disk, local, slot)}
+    stopped = {slot: read_newest(disk, slot).segments for slot in log.slots() if local and _has_stopped(local, slot)}
     unlisted = "is not listed in any manifest"
     counted = f"{unlisted}, but plain Parquet readers count its rows"
     for path in paths:
         if path in listed:
             continue
-        slot = slot_of(path.partition("/")[2])
-        if slot is None:
+        slot = name.slot if (name := segment_named(path.partition("/")[2])) else -1
+        if slot not in log.slots():  # no writer deletes it
             yield Finding(False, -1, path, unlisted)
         elif slot not in stopped:
             yield Finding(False, slot, path, f"{counted} until the slot's writer deletes it")
@@ -230,10 +234,8 @@ def _check_unlisted(disk: Disk, local: ReadableDisk, log: Log, listed: set[str])
             yield Finding(True, slot, path, f"{counted}; `kittiwake output compact` deletes it")
 
 
-def _has_stopped(disk: Disk, local: ReadableDisk, slot: int) -> bool:
+def _has_stopped(local: ReadableDisk, slot: int) -> bool:
     """Return whether the slot's last writer is known to have stopped cleanly, which leaves only its watermarks."""
-    if isinstance(local, LocalDisk) and disk.size(STORE_MARKER) >= 0:
-        return False  # the writer's files are in the store
     kinds = {parts[0] for name in local.names(slot_folder(slot)) if (parts := file_named(name))}
     return "marks" in kinds and "wal" not in kinds
 

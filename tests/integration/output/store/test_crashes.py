@@ -334,6 +334,16 @@ def test_nobody_else_may_write_to_the_log(machine, bucket, postgres_server, tmp_
         machine(name="town").join()
 
 
+def test_a_new_store_refuses_segments_without_a_manifest(machine, bucket, postgres_server):
+    old = take_over(machine(), 1).writer
+    append(old, Story(random.Random(13)))
+    seal(old)
+    for path in [path for path in bucket.files if "/manifest-" in path]:
+        bucket.remove(path)
+    with pytest.raises(OutputError, match="the manifest is missing"):
+        machine(postgres_server.new_database()).join()
+
+
 def test_a_new_store_continues_the_log_and_an_outdated_one_does_not(machine, bucket, postgres_server):
     story = Story(random.Random(13))
     old = take_over(machine(), 1).writer

@@ -1,0 +1,70 @@
+"""Detects a manifest that is missing or older than its segments, before a writer takes them for orphans.
+
+An unlisted segment is redundant only while another file has its rows. It shows that the manifest has lost commits if
+
+* its term is higher than the manifest's, because a writer creates its manifest first;
+* the manifest's writer wrote it past the manifest's end, and has already deleted the rows' write-ahead file; or
+* it starts where a listed segment starts that is missing, as the result of a compaction does.
+
+No writer takes over such a log, because a new term would hide this evidence, and reuse offsets and file names.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from cluster.output.disk import Disk, LocalDisk, ReadableDisk
+from cluster.output.errors import OutputError
+from cluster.output.manifest import FORMAT, read_newest, slot_folder, slots_in
+
+REMEDY = "put the latest manifest back, or move the whole output aside or choose a new output.path to start a new log"
+
+
+class SegmentName(NamedTuple):
+    slot: int
+    first: int
+    term: int
+
+
+def segment_named(name: str) -> SegmentName | None:
+    """Parse the name of a finished segment file, or return None for any other file."""
+    found = re.fullmatch(r"(\d{5,})-(\d{16})-(\d+)\.\d+\.parquet", name)
+    return SegmentName(*map(int, found.groups())) if found else None
+
+
+def segment_files(disk: ReadableDisk, since: str = "") -> dict[str, SegmentName]:
+    """Return the segment files of the days from `since` on, by path."""
+    days = [day for day in disk.names("") if day.startswith("date=") and day >= f"date={since}"]
+    return {f"{day}/{name}": one for day in days for name in disk.names(day) if (one := segment_named(name))}
+
+
+def check_manifests(disk: Disk, local: ReadableDisk) -> None:
+    """Check the manifests of all slots, including the slots of which only segments remain."""
+    for slot in sorted({*slots_in(disk), *(one.slot for one in segment_files(disk).values())}):
+        check_manifest(disk, local, slot)
+
+
+def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
+    """Raise OutputError if a manifest is corrupt or has lost commits. `local` has the write-ahead files, if known."""
+    try:
+        days = [one.date for one in read_newest(disk, slot).segments.values()]
+    except OutputError as error:
+        if error.expected == FORMAT:  # a newer version has written it
+            raise
+        raise OutputError(f"{error.reason}; {REMEDY}", file=error.file) from error
+    files = segment_files(disk, "" if isinstance(disk, LocalDisk) else max(days, default=""))  # a day costs a request
+    manifest = read_newest(disk, slot)  # after the listing, because a writer may be running
+    starts = {one.first: path for path, one in manifest.segments.items()}
+    for path, one in files.items():
+        if one.slot != slot or path in manifest.segments:
+            continue
+        is_unknown = one.term > manifest.term or (one.first in starts and disk.size(starts[one.first]) < 0)
+        if one.term == manifest.term and one.first >= manifest.next and local is not None:
+            from cluster.output.write_ahead import read_wal  # slow to import
+
+            is_unknown = all(file.first > one.first for file in read_wal(local, slot, manifest.next))
+        if is_unknown and read_newest(disk, slot) == manifest:
+            state = "outdated" if manifest.lines else "missing"
+            reason = f"the manifest is {state}, and segments such as {path} may have the only copy of their rows"
+            raise OutputError(f"{reason}; {REMEDY}", file=f"{disk}/{slot_folder(slot)}")
