@@ -29,6 +29,9 @@ from cluster.output.remote_disk import RemoteDisk
 from cluster.output.s3 import S3Disk
 from cluster.spark.session import is_connect, is_local
 
+PART_NAME = r"part-\d+-[0-9a-f-]{36}[-.]c\d+(\.(zstd|snappy|gz|lz4\w*))?\.parquet"
+"""The pattern of the names that Spark and the deltalake package give to data files."""
+
 _READING = {
     "__globPaths__": "false",  # a folder's name may contain `[` or `*`
     "ignoreMissingFiles": "false",

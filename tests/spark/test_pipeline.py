@@ -40,6 +40,7 @@ def changed(changes):
     return [(row["start"].hour, row["readings"]) for batch in changes.batches() for row in batch.to_pylist()]
 
 
+@pytest.mark.quick
 def test_columns_appear_and_late_readings_correct_the_aggregates(lake):
     lake.publish({"station": 7, "no2": 20, "time": NOON_S - 7200}, {"station": "7", "no2": 21.5})
     lake.start(air=TableSettings(expect=AIR.expect, every=("1h",)))
@@ -255,14 +256,14 @@ def test_maintenance_keeps_the_rows_and_the_position(lake):
         lake.run()
     folder = Path(lake.to, "air")
     assert len(DeltaTable(folder).file_uris()) < files.MERGED_FILES
-    orphan = folder / "data-killed" / "_temporary" / "0" / "part.parquet"
+    orphan = folder / "data-0123456789abcdef" / "_temporary" / "0" / "part.parquet"
     orphan.parent.mkdir(parents=True)
     orphan.write_bytes(b"half")
     for path in folder.rglob("*"):
         os.utime(path, (time.time() - 7200,) * 2)
     lake.start()
     lake.run()
-    assert not (folder / "data-killed").exists()
+    assert not (folder / "data-0123456789abcdef").exists()
     assert not (folder / "_delta_log" / f"{0:020}.json").exists()
 
     DeltaTable(folder).optimize.compact()  # another program's commit has no state

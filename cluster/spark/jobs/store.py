@@ -17,6 +17,7 @@ file per station, and only the Delta Lake table merges them, so a live stream is
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import uuid
 from contextlib import suppress
@@ -35,7 +36,7 @@ from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import event_time, moment
 from cluster.spark.jobs.tables import Stream, Table
 from cluster.spark.session import is_local
-from cluster.spark.storage import SparkStorage
+from cluster.spark.storage import PART_NAME, SparkStorage
 
 COLUMNS = (
     *("slot", "offset", "epoch", "publisher", "instance", "sequence"),
@@ -126,7 +127,8 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
         table.optimize.compact(target_size=MERGED_BYTES)
         sync_commit(folder / DELTA.name, app)
         for path in table.vacuum(dry_run=True, full=True):  # a real run would add two commits
-            Path(place, path).unlink(missing_ok=True)
+            if re.fullmatch(rf"day=[^/]+/station=[^/]*/{PART_NAME}", path):  # it also lists other programs' files
+                Path(place, path).unlink(missing_ok=True)
 
 
 def sync_commit(table: Path, app: str) -> None:

@@ -11,8 +11,10 @@ both.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,7 +27,7 @@ from pyspark.sql import functions as F
 from cluster.errors import SparkError
 from cluster.helpers.files import sync_folder
 from cluster.output.disk import LocalDisk
-from cluster.spark.storage import SparkStorage
+from cluster.spark.storage import PART_NAME, SparkStorage
 
 CHECKPOINTS = "_checkpoints"
 MONTH = "month"
@@ -66,11 +68,14 @@ class Stream:
 
 
 def write(result: FinishedTable, folder: Path) -> Path:
-    """Compute a table, replace its previous version, and return its folder. Raises SparkError if a stream owns it."""
+    """Compute a table, replace its previous version, and return its folder. Raises SparkError if that is in use."""
     table = result.table
     if checkpoint(folder, table).exists():
         raise SparkError(f"{folder / table.name}: a stream updates this table; choose another folder")
     fresh, old, place = (folder / f"{prefix}{table.name}" for prefix in ("_new-", "_old-", ""))
+    for file in place.rglob("*") if place.is_dir() else folder.glob(table.name):
+        if not file.is_dir() and not _is_result(file, place, table):
+            raise SparkError(f"{file} is no result of this job, which replaces {place}; move it, or use another folder")
     for leftover in (fresh, old):
         shutil.rmtree(leftover, ignore_errors=True)
     months = () if table.month_of is None else (MONTH,)
@@ -81,6 +86,15 @@ def write(result: FinishedTable, folder: Path) -> Path:
     fresh.rename(place)
     shutil.rmtree(old, ignore_errors=True)
     return place
+
+
+def _is_result(file: Path, place: Path, table: Table) -> bool:
+    """Return whether a file has the path and the key columns that a job gives to this table's files."""
+    if not re.fullmatch(rf"({MONTH}=[^/]+/)?\.?(_SUCCESS|{PART}|{PART_NAME})(\.crc)?", str(file.relative_to(place))):
+        return False
+    with suppress(pa.ArrowInvalid):
+        return file.suffix != ".parquet" or set(table.keys) <= set(pq.read_schema(file).names)
+    return False
 
 
 def with_month(result: FinishedTable) -> DataFrame:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 import time
 from collections.abc import Callable, Sequence
@@ -33,7 +34,7 @@ from cluster.reading_time import YEAR_1_S
 from cluster.spark.pipeline.columns import BATCH, START, TEXT_MAP, TIME, VERSION, Columns
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.state import FORMAT, State
-from cluster.spark.storage import SparkStorage, delta_location
+from cluster.spark.storage import PART_NAME, SparkStorage, delta_location
 
 APPLICATION = "kittiwake"
 KEPT_HOURS = 1
@@ -49,6 +50,8 @@ ROW_GROUP_BYTES = 4 * 2**20
 
 _ANY = (-(2**63), 2**63 - 1)
 _FOLDER = "data-"
+_OWN_FILE = re.compile(rf"{_FOLDER}[0-9a-f]{{16}}/(_temporary/.+|\.?{PART_NAME}(\.crc)?)")
+_COMMIT_DRAFT = re.compile(r"_delta_log/(0+\.json#\d+|_commit_.+\.tmp.*)")
 _WRITING: dict[str, Any] = {
     "compression": "zstd",
     "parquet.block.size": ROW_GROUP_BYTES,
@@ -145,8 +148,8 @@ class Table:
             if footer.num_rows
         ]
 
-    def reset(self, columns: Columns, state: State) -> None:
-        """Create the table, or empty it and replace its columns."""
+    def reset(self, columns: Columns, state: State, pending: Sequence[DataFile] = ()) -> None:
+        """Empty the table and replace its columns, or create it in a folder that has no files but the `pending`."""
         schema, delta = _delta_schema(columns), self._delta
         if delta is not None:
             self._commit(state, lambda how: delta.create_write_transaction([], "overwrite", schema, **how))
@@ -154,6 +157,13 @@ class Table:
         uri, options = delta_location(self.lake, self.name)
         if isinstance(self.lake, LocalDisk):
             os.makedirs(uri, exist_ok=True)
+            found = {os.path.relpath(f"{folder}/{name}", uri) for folder, _, names in os.walk(uri) for name in names}
+        else:
+            found = {path.removeprefix(f"{self.name}/") for path in self.lake.versions(self.name)}
+        others = [path for path in found - {one.path for one in pending} if not _COMMIT_DRAFT.fullmatch(path)]
+        if others and not self._has(0):  # if another process has just created the table, the commit reports that
+            remedy = "move them away, give the table another name, or change pipeline.to"
+            raise SparkError(f"{uri} has files, such as {min(others)}, but no Delta table; {remedy}")
         given: dict[str, Any] = {"name": self.name, "configuration": PROPERTIES, "storage_options": options}
         self._commit(state, lambda how: create_table_with_add_actions(uri, schema, [], **given, **how))
 
@@ -185,9 +195,10 @@ class Table:
         older = [kept] if kept is not None and kept < self.version and self._has(kept) else None
         # Without `dry_run`, deltalake would add two commits that lack the pipeline's state, so delete the files here.
         for path in self._delta.vacuum(dry_run=True, full=True, keep_versions=older):
-            self.lake.remove(f"{self.name}/{path}")
+            if _OWN_FILE.fullmatch(path):  # deltalake lists every file that the table does not use
+                self.lake.remove(f"{self.name}/{path}")
         if isinstance(self.lake, LocalDisk):
-            for top in (self.lake.root / self.name).glob(f"{_FOLDER}*"):
+            for top in (self.lake.root / self.name).glob(f"{_FOLDER}{'[0-9a-f]' * 16}"):
                 with contextlib.suppress(OSError):  # it is not empty
                     if top.stat().st_mtime < time.time() - KEPT_HOURS * 3600:
                         for folder, _, _ in os.walk(top, topdown=False):

@@ -296,7 +296,7 @@ def _follow(derived: Table, source: Table, schema: Columns, definition: dict[str
     latest = Table(source.lake, source.name)
     if not latest.refresh() or latest.state.generation != source.state.generation:
         raise SparkError(f"table {source.name} was rebuilt during this round")
-    derived.reset(schema, State(generation=secrets.token_hex(8), definition=definition))
+    derived.reset(schema, State(generation=secrets.token_hex(8), definition=definition), source.state.rejected_files)
 
 
 def _has_rescued(footer: pq.FileMetaData) -> bool:
