@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-import shutil
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -42,6 +41,8 @@ from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.helpers.quantities import plural
 from cluster.messages.documents import OperationStatus
+from cluster.output.disk import LocalDisk
+from cluster.output.running_lock import wait_for_lock
 from cluster.readings import Readings, ReadingsReport
 from cluster.readings.source import describe_report
 
@@ -147,7 +148,7 @@ async def demo(
     config = without_login(config, show)
     if report is not None:
         interests = (*interests, ARCHIVE)
-        config = with_output(config, report / OUTPUT)
+        config = with_output(config, report / OUTPUT, show)
     check_page(config)
     started = time.perf_counter()
     with Oracle(source, [interest.filter for interest in interests], min(4, os.cpu_count() or 1)) as oracle:
@@ -158,7 +159,7 @@ async def demo(
                 if open_page is not None:
                     open_page(page.url + demo_city.FIRST_VIEW)
             show("starting the cluster")
-            broker = await stack.enter_async_context(launch(config, fresh=True, say=show))
+            broker = await stack.enter_async_context(launch(config, fresh=is_own, say=show))
             arm_signals()  # starting Ray has replaced the SIGTERM handler
             if page is not None:
                 page.announce(matchers=config.layers.matchers)
@@ -226,10 +227,14 @@ def without_login(config: Config, show: Show) -> Config:
     return config
 
 
-def with_output(config: Config, folder: Path) -> Config:
-    """Return the configuration changed to log matched publications in this folder. Deletes any earlier log there."""
+def with_output(config: Config, folder: Path, show: Callable[[str], None]) -> Config:
+    """Return the configuration changed to log matched publications in this folder. Moves an earlier log aside."""
     if (folder / "_kittiwake").is_dir():
-        shutil.rmtree(folder)
+        if (lock := wait_for_lock(LocalDisk(folder), False, 0.0)) is None:
+            raise KittiwakeError(f"a running cluster writes to {folder}; choose another folder for --report")
+        with lock:  # nothing proves that a demo wrote the log
+            aside = next(one for number in itertools.count(1) if not (one := Path(f"{folder}.{number}")).exists())
+            show(f"the earlier {folder} is kept as {folder.rename(aside)}")
     folder.mkdir(parents=True, exist_ok=True)
     output = msgspec.structs.replace(config.output, path=str(folder.resolve()))
     return msgspec.structs.replace(config, output=output)

@@ -79,7 +79,8 @@ class Recorder:
 
     def _enforce_size_limit(self, newest: str) -> None:
         """Delete files until the total fits `bytes_max`: first those dated in the future, then the oldest."""
-        files = sorted(self.folder.glob(f"{PREFIX}*.parquet"), key=lambda path: (path.name <= newest, path.name))
+        own = self.folder.glob(f"{PREFIX}{'[0-9]' * 15}.parquet")
+        files = sorted(own, key=lambda path: (path.name <= newest, path.name))
         sizes = {path: path.stat().st_size for path in files}
         total = sum(sizes.values())
         for path in files[:-1]:

@@ -104,7 +104,8 @@ def read_dead_letters(directory: Path, slot: int | None = None) -> list[bytes]:
 def delete_sessions(directory: Path) -> None:
     """Delete the session databases of all connection points, which must be stopped. Dead letters are kept."""
     for path in directory.glob("sessions-*.db*"):
-        path.unlink(missing_ok=True)
+        if re.fullmatch(r"sessions-\d+\.db(-wal|-shm|-journal)?", path.name):  # not a copy, or a file set aside
+            path.unlink(missing_ok=True)
 
 
 class DeadLetters:

@@ -43,7 +43,7 @@ def replace_file(
 
 def _delete_old_drafts(path: Path) -> None:
     """Delete what killed writers of this file have left, which may hold secrets that were since revoked."""
-    for draft in path.parent.glob(f".{glob.escape(path.name)}.*.new"):
+    for draft in path.parent.glob(f".{glob.escape(path.name)}.{'[0-9a-f]' * 8}.new"):
         with suppress(OSError):  # another writer may have deleted or renamed it
             if time.time() - draft.stat().st_mtime > DRAFT_S:
                 draft.unlink()

@@ -71,11 +71,11 @@ def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch):
 
 
 def test_the_draft_of_a_killed_writer_is_deleted_and_a_current_one_is_kept(tmp_path):
-    for name in (".file.old.new", ".file.current.new"):
+    for name in (".file.0000aaaa.new", ".file.1111bbbb.new"):
         (tmp_path / name).touch()
-    os.utime(tmp_path / ".file.old.new", (0, 0))
+    os.utime(tmp_path / ".file.0000aaaa.new", (0, 0))
     replace_file(tmp_path / "file", b"new")
-    assert sorted(os.listdir(tmp_path)) == [".file.current.new", "file"]
+    assert sorted(os.listdir(tmp_path)) == [".file.1111bbbb.new", "file"]
 
 
 def test_a_file_system_that_cannot_sync_folders_is_usable(tmp_path, monkeypatch):

@@ -109,7 +109,7 @@ class DevicesScreen:
                 self._directories.pop(receives).close()
         self._charts = {key: one for key, one in self._charts.items() if key[0] in self._directories.values()}
         with contextlib.suppress(OSError):  # the next update reports a fault of the folder
-            for path in folder_of(self._config).glob("*.sqlite"):
+            for path in folder_of(self._config).glob(f"{'[0-9a-f]' * 16}.sqlite"):
                 if path.stat().st_mtime < kept_since_s(self._config):
                     path.unlink()
 

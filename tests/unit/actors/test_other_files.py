@@ -1,0 +1,77 @@
+"""Cleanups and the demo keep the files that they did not write."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import nullcontext
+from unittest.mock import MagicMock
+
+import pytest
+
+from actors.demo import proof
+from actors.storage.recording import Recorder
+from actors.storage.session_store import delete_sessions
+from actors.web.console.devices import screen
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.helpers.files import replace_file
+from cluster.output.disk import LocalDisk
+from cluster.output.running_lock import join
+
+
+def old_files(folder, *names):
+    folder.mkdir(parents=True, exist_ok=True)
+    for name in names:
+        (folder / name).write_text("old")
+        os.utime(folder / name, (1, 1))
+
+
+def test_a_fresh_start_keeps_copies_of_session_files(tmp_path):
+    kept = {"sessions-0.db.bak", "sessions-0.db.damaged-1", "sessions-monday.db"}
+    old_files(tmp_path, "sessions-0.db", "sessions-0.db-wal", "sessions-12.db-shm", *kept)
+    delete_sessions(tmp_path)
+    assert set(os.listdir(tmp_path)) == kept
+
+
+def test_the_recorder_deletes_only_its_recordings(tmp_path):
+    kept = [f"signals-{2:015}.parquet", "signals-incident.parquet"]
+    old_files(tmp_path, f"signals-{1:015}.parquet", *kept)
+    Recorder(tmp_path, bytes_max=1)._enforce_size_limit(kept[0])
+    assert sorted(os.listdir(tmp_path)) == kept
+
+
+def test_replacing_a_file_deletes_only_its_drafts(tmp_path):
+    old_files(tmp_path, ".users.0123abcd.new", ".users.monday.new")
+    replace_file(tmp_path / "users", b"")
+    assert sorted(os.listdir(tmp_path)) == [".users.monday.new", "users"]
+
+
+def test_the_console_deletes_only_its_indexes(tmp_path):
+    config = Config(data_directory=str(tmp_path))
+    old_files(screen.folder_of(config), "0123456789abcdef.sqlite", "copy.sqlite")
+    asyncio.run(screen.DevicesScreen._tidy(MagicMock(_config=config)))
+    assert os.listdir(screen.folder_of(config)) == ["copy.sqlite"]
+
+
+def test_the_demos_report_keeps_an_earlier_output(tmp_path):
+    folder, shown = tmp_path / "output", []
+    for number in (1, 2):
+        old_files(folder, "rows.parquet")
+        with join(LocalDisk(folder)), pytest.raises(KittiwakeError, match="a running cluster"):
+            proof.with_output(Config(), folder, shown.append)
+        proof.with_output(Config(), folder, shown.append)
+        assert (tmp_path / f"output.{number}" / "rows.parquet").exists()
+        assert shown[-1].endswith(f"output.{number}")
+        assert not os.listdir(folder)
+
+
+def test_the_demo_keeps_the_state_of_a_configured_cluster(tmp_path, monkeypatch):
+    launch = MagicMock(side_effect=KittiwakeError("not started"))
+    monkeypatch.setattr("actors.launch.launch", launch)
+    monkeypatch.setattr("actors.web.child.web_child", lambda *_: nullcontext())
+    monkeypatch.setattr("actors.web.listening.check_page", lambda _: None)
+    monkeypatch.setattr(proof, "Oracle", lambda *_: nullcontext())
+    with pytest.raises(KittiwakeError, match="not started"):
+        asyncio.run(proof.demo(Config(data_directory=str(tmp_path)), None, 1, lambda: None, lambda _: None))
+    assert not launch.call_args.kwargs["fresh"]
