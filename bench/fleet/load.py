@@ -31,9 +31,11 @@ class FleetDevice(PersistentClient):
         self.owed: set[bytes] = set()
         """The payloads that were published to the device and have not arrived."""
         self.attempts = 0
+        self.backoff_max_s = BACKOFF_MAX_S
         self.back_s = math.inf
         """The monotonic time of the login by `stay_connected`; infinite while it has no connection."""
         self._is_lost = False
+        self._jitter: Callable[[], float] = random.random
         # One address has too few ports for a fleet, and Linux takes milliseconds to find one of the last.
         self._source = f"127.0.0.{1 + zlib.crc32(name.encode()) % 250}"
 
@@ -78,8 +80,9 @@ class FleetDevice(PersistentClient):
         """Try to log in until it succeeds, with the randomised backoff of a device's firmware."""
         backoff_s = 0.0
         while True:
-            self.transport.abort()
-            await asyncio.sleep(0.01 + backoff_s * random.random())  # `connection_lost` is called meanwhile
+            if self.transport is not None:
+                self.transport.abort()
+            await asyncio.sleep(0.01 + backoff_s * self._jitter())  # `connection_lost` is called meanwhile
             self._is_lost, self._rest = False, b""
             self.attempts += 1
             with contextlib.suppress(OSError):  # this includes TimeoutError
@@ -87,7 +90,7 @@ class FleetDevice(PersistentClient):
                     await self.connect(port, self._source)
                 if not self._is_lost:
                     return
-            backoff_s = min(max(2 * backoff_s, BACKOFF_S), BACKOFF_MAX_S)
+            backoff_s = min(max(2 * backoff_s, BACKOFF_S), self.backoff_max_s)
 
 
 class FleetLoad:
