@@ -1,4 +1,4 @@
-"""The command line of the throughput sweep over cluster sizes; the package's docstring describes the method."""
+"""Measure throughput for several cluster sizes, and find the layer that limits each."""
 
 from __future__ import annotations
 

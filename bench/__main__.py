@@ -1,0 +1,35 @@
+"""List the benchmarks, each with the first line of its docstring."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+ROOT = Path(__file__).parent
+
+
+def _summary(path: Path) -> str:
+    # Importing would take seconds, and would need the dependencies of every benchmark.
+    docstring = ast.get_docstring(ast.parse(path.read_bytes())) if path.exists() else None
+    return (docstring or "").partition("\n")[0]
+
+
+def index() -> dict[str, str]:
+    """Return the summary of each runnable module by name, without aliases."""
+    found = {}
+    for path in ROOT.rglob("*.py"):
+        if path == ROOT / "__main__.py" or b'\nif __name__ == "__main__":' not in path.read_bytes():
+            continue
+        sources = [path]
+        if path.stem == "__main__":
+            sources = [path.with_name("command.py"), path, path.with_name("__init__.py")]
+        summary = next(filter(None, map(_summary, sources)), "")
+        if not summary.startswith("An alias"):
+            found[".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__main__")] = summary
+    return dict(sorted(found.items()))
+
+
+if __name__ == "__main__":
+    print("usage: python -m bench.NAME [--help]\n")
+    for name, summary in index().items():
+        print(f"{name:18}{summary}")
