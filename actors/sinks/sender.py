@@ -28,8 +28,8 @@ from cluster.config.sinks import REFUSING_STATUSES
 TIMEOUT_S = 15.0
 NEXT_ADDRESS_S = 0.25
 """How long a connection attempt has before the host's next address is tried too (RFC 8305)."""
-DUPLICATE = 409
-"""The status of a receiver that already has the notification."""
+CONFLICT = 409
+"""Either the receiver has the notification already, or an earlier attempt is still running and may yet fail."""
 SEE_OTHER = (302, 303)
 """The redirects that can follow a processed request, and that gates such as login pages send too."""
 UNAVAILABLE = (502, 503, 504)
@@ -104,7 +104,7 @@ class WebhookSender:
 
         Raises:
             UndeliverableError: The status blames the request, or a redirect leaves open whether it was processed.
-            SuspectError: The server closed the connection without a response, although it answers other requests.
+            SuspectError: The status is 409, or a server that answers other requests has closed the connection.
             DestinationGoneError: The status is 410.
             DeliveryError: The status is any other, or there is no response in time.
             ValueError: A header is invalid.
@@ -128,19 +128,17 @@ class WebhookSender:
         if 200 <= status < 300 or status in self._accepted_statuses:
             return status
         # The webhook's own lists of statuses override these guesses.
-        if status not in self._refused_statuses:
-            if status == DUPLICATE:
+        is_redirect = status in SEE_OTHER and status not in self._refused_statuses
+        if is_redirect and not _is_named(_LOGIN_WORDS, url, response.location):
+            if _is_named(_RESULT_WORDS, url, response.location):
                 return status
-            if status in SEE_OTHER and not _is_named(_LOGIN_WORDS, url, response.location):
-                if _is_named(_RESULT_WORDS, url, response.location):
-                    return status
-                # A gate in front of the receiver redirects every request. Otherwise the receiver may have processed
-                # this one, so that a retry would duplicate it, or may not have, so that acknowledging would lose it.
-                if (probed := await self._probe(url)) not in (0, *UNAVAILABLE) and not 300 <= probed < 400:
-                    raise UndeliverableError(
-                        f"{url.host}:{url.port} responded with status {status} and an unknown page; "
-                        f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
-                    )
+            # A gate in front of the receiver redirects every request. Otherwise the receiver may have processed
+            # this one, so that a retry would duplicate it, or may not have, so that acknowledging would lose it.
+            if (probed := await self._probe(url)) not in (0, *UNAVAILABLE) and not 300 <= probed < 400:
+                raise UndeliverableError(
+                    f"{url.host}:{url.port} responded with status {status} and an unknown page; "
+                    f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
+                )
         # A webhook's URL often contains its token, and an error page may quote the URL.
         secret = f"{url.raw_user or ''} {url.raw_password or ''} {url.raw_path_qs}"
         detail = without_url(text.decode(errors="replace").strip()[:400], secret)
@@ -150,7 +148,9 @@ class WebhookSender:
             raise UndeliverableError(reason)
         if status == 410:
             raise DestinationGoneError(reason)
-        raise DeliveryError(reason, retry_after_s(response.retry_after, time.time()))
+        # As an outage, a duplicate that always gets 409 would hold up the later notifications until `give_up_s`.
+        kind = SuspectError if status == CONFLICT else DeliveryError
+        raise kind(reason, retry_after_s(response.retry_after, time.time()))
 
     async def _probe(self, url: URL) -> int:
         """Return the status of a request without content, or 0.

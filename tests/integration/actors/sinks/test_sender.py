@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from actors.sinks.consumer import DeliveryError, DestinationGoneError, UndeliverableError
+from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UndeliverableError
 from actors.sinks.sender import WebhookSender, retry_after_s
 from actors.sinks.urls import AllowedUrls, http_url, is_refused
 from cluster.errors import ConfigError
@@ -41,7 +41,7 @@ def post(respond, url=None, **options):
 
 @pytest.mark.parametrize(
     ("status", "kind"),
-    [(204, int), (409, int), (400, UndeliverableError), (413, UndeliverableError), (410, DestinationGoneError)]
+    [(204, int), (409, SuspectError), (400, UndeliverableError), (413, UndeliverableError), (410, DestinationGoneError)]
     + [(status, DeliveryError) for status in (401, 404, 429, 503)],
 )
 def test_the_status_decides_what_follows(status, kind):
@@ -77,6 +77,11 @@ def test_only_a_redirect_to_a_result_is_a_delivery(status, location, probed, kin
         return web.Response(status=status if request.body else probed, headers={"Location": location})
 
     assert type(post(respond, "http://127.0.0.1:{port}/v1/success")[0]) is kind
+
+
+def test_a_conflict_is_retried_when_the_receiver_asks_unless_it_is_accepted():
+    assert post(lambda _: web.Response(status=409, headers={"Retry-After": "7"}))[0].retry_after_s == 7
+    assert post(lambda _: 409, accepted_statuses=[409])[0] == 409
 
 
 def test_further_statuses_can_be_final():
