@@ -16,7 +16,7 @@ from actors.admin_client import admin_of, open_admin
 from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.startup.run_files import running
-from actors.startup.run_record import read_record
+from actors.startup.run_record import DEAD_S, has_coordinator, read_record
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import (
     SOURCE,
@@ -110,6 +110,11 @@ async def change_stored(
 
     admin = admin_for(config)
     with open_store(config) as store:
+        from actors.storage.postgres import FORMAT
+
+        # An older release may be unable to read the users that this one writes.
+        if store.postgres.stored_format() < FORMAT and await has_coordinator(store, DEAD_S):
+            raise KittiwakeError("the cluster runs an older release; change users with that release, or stop it first")
         stored = change_users(store, validated)
         _show(secret)
         if secret is not None and user is not None and user == config.web.user:

@@ -113,23 +113,29 @@ class Postgres:
         self.name = f"PostgreSQL at {given.get('host', 'localhost')}, database {given.get('dbname', '(default)')}"
         """Names the store in messages, without credentials."""
 
-    def create(self, ddl: str = "") -> None:
+    def create(self, ddl: str = "", *, upgrade: bool = False) -> None:
         """Create the schema if it is missing, and run `ddl`, which must use IF NOT EXISTS.
+
+        Args:
+            upgrade: Raise an older format, which locks out its release. The caller must own the whole store.
 
         Raises:
             StoreUnavailable: Repeat the call later.
             StoreError: A newer version has written the schema, or the user may not create tables.
         """
-        is_current = False
-        if self.run(("SELECT to_regclass('format')", ()))[0][0] is not None:
-            ((version,),) = self.run(("SELECT version FROM format", ()))
-            if version > FORMAT:
-                raise StoreError(f"{self.name}: {newer_format(version, FORMAT)}")
-            is_current = version == FORMAT
-        script = ddl if is_current else f'CREATE SCHEMA IF NOT EXISTS "{self.schema}"; {_BASE} {ddl}'
+        version = self.stored_format()
+        if version > FORMAT:
+            raise StoreError(f"{self.name}: {newer_format(version, FORMAT)}")
+        is_kept = version == FORMAT or (version > 0 and not upgrade)
+        script = ddl if is_kept else f'CREATE SCHEMA IF NOT EXISTS "{self.schema}"; {_BASE} {ddl}'
         if script:
             # IF NOT EXISTS fails in concurrent transactions, so they take turns. The lock ends with the transaction.
             self.run((f"SELECT pg_advisory_xact_lock(hashtext('{self.schema}')); {script}", ()))
+
+    def stored_format(self) -> int:
+        """Return the version of the schema, or 0 if there is none. Raises like `run`."""
+        exists = self.run(("SELECT to_regclass('format')", ()))[0][0] is not None
+        return int(self.run(("SELECT version FROM format", ()))[0][0]) if exists else 0
 
     def run(self, *statements: Statement) -> list[tuple[Any, ...]]:
         """Run the statements in one transaction and one round trip, and return the rows of the last statement.

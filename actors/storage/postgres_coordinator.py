@@ -48,9 +48,10 @@ class PostgresCoordinatorStore:
         self._ownership = Ownership(self._postgres, "coordinator", term)
 
     def open(self) -> None:
-        """Create the tables if they are missing, and lock out all earlier terms."""
+        """Create the tables if they are missing, lock out all earlier terms, and only then raise an older format."""
         self._postgres.create(TABLES)
         self._ownership.acquire()
+        self._postgres.create(upgrade=True)
 
     def clear(self) -> None:
         """Delete the state of the coordinator and of the autoscaler."""

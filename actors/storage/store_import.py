@@ -21,12 +21,15 @@ import msgspec
 
 from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.locks import UNSUPPORTED
+from actors.storage.session_tables import TABLES
 from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.store import store_path
 from cluster.config import Config
 
 MARKER = "import"
 COPIED = ("*.db", "*.db-wal", "*.db-journal", "*.json")
+OWN_TABLES = {table.name for table in TABLES} | {"documents", "owners", "lease", "standbys", "dead_letters"}
+OWN_TABLES |= {"coordinator_history", "coordinator_names", "output_logs", "output_slots", "output_files"}
 
 Part = Callable[[Path, Config], list[str]]
 """Copies and verifies one kind of data, given a copy of the files in COPIED, and returns lines that describe it."""
@@ -54,6 +57,7 @@ def import_directory(config: Config, parts: list[Part], report: Callable[[str], 
         if not _begin(store, marker):
             return False
         try:
+            store.postgres.create(upgrade=True)  # the store is empty, and gets this release's data
             for part in parts:
                 for line in part(source, config):
                     report(line)
@@ -135,7 +139,7 @@ def _begin(store: SharedStore, marker: Marker) -> bool:
     earlier = _read_marker(store)
     if earlier is not None and not earlier.is_complete:
         postgres.run(
-            (f"TRUNCATE {', '.join(tables)}", ()),
+            (f"TRUNCATE {', '.join(name for name in tables if name in OWN_TABLES)}", ()),
             ("INSERT INTO documents VALUES (%s, %s)", (MARKER, msgspec.json.encode(marker))),
         )
         return True

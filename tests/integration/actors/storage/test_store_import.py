@@ -12,12 +12,12 @@ from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.session_store import slots_in
 from actors.storage.session_stores import read_dead_letters
 from actors.storage.shared_store import open_store
-from actors.storage.store_import import check_imported
+from actors.storage.store_import import OWN_TABLES, check_imported
 from cluster.connection_point.journal import DeadLetter, SaveSession
 from tests.integration.actors.storage.contract.conftest import configured
 from tests.integration.actors.storage.contract.sessions_support import opened, random_writes, saved
 from tests.support.clients.cli import kittiwake
-from tests.support.outside import DATA_DIRECTORIES, RELEASED, needs_releases
+from tests.support.releases import DATA_DIRECTORIES, RELEASED
 from tests.support.selection import slow
 
 
@@ -96,6 +96,18 @@ def test_an_interrupted_import_blocks_the_start_and_can_be_repeated(move, monkey
     assert move.is_complete()
 
 
+def test_a_repeated_import_empties_only_its_own_tables_and_raises_the_format(move):
+    assert move.fill().run().exit_code == 0
+    with open_store(move.new) as store:
+        listed = store.postgres.run(("SELECT tablename FROM pg_tables WHERE schemaname = current_schema", ()))
+        assert {name for (name,) in listed} - OWN_TABLES == {"format"}
+        store.documents.put("import", b'{"attempt": "interrupted", "source": ""}')
+        store.postgres.run(("CREATE TABLE notes AS SELECT 1 AS n; UPDATE format SET version = 1", ()))
+        assert move.run().exit_code == 0
+        assert store.postgres.run(("SELECT n FROM notes", ())) == [(1,)]
+        assert store.postgres.stored_format() > 1
+
+
 def test_a_copy_that_differs_is_reported_and_only_a_fresh_start_ignores_it(move, monkeypatch):
     writes = session_import._writes
     monkeypatch.setattr(session_import, "_writes", lambda saved: [*writes(saved), SaveSession(7, b"stray")])
@@ -132,7 +144,6 @@ def test_an_import_needs_a_store_and_data(move):
     assert "store.url is not set" in move.run().output
 
 
-@needs_releases
 @pytest.mark.parametrize(("release", "archive"), [one if "killed" in one else slow(*one) for one in DATA_DIRECTORIES])
 def test_the_data_of_each_release_is_imported(move, tmp_path, release, archive):
     subprocess.run(["tar", "-xf", RELEASED / release / "data" / f"{archive}.tar.gz"], cwd=tmp_path, check=True)

@@ -1,0 +1,52 @@
+"""Commands leave the format of an older store unchanged, so that its release can keep running."""
+
+import json
+from contextlib import closing
+from unittest.mock import AsyncMock
+
+import pytest
+from click.testing import CliRunner
+
+from actors.cli import main
+from actors.commands import user_change
+from actors.storage.database import Fenced
+from actors.storage.lease import Candidate, LeaseTable
+from actors.storage.postgres import FORMAT, Ownership
+from actors.storage.postgres_coordinator import PostgresCoordinatorStore
+from cluster.config import Config, StoreSettings
+from tests.support.storage import connect
+
+
+@pytest.fixture
+def older(store_url):
+    with connect(store_url) as postgres:
+        postgres.create()
+        postgres.run(("UPDATE format SET version = %s", (FORMAT - 1,)))
+        yield postgres
+
+
+def test_users_are_listed_at_any_time_and_changed_only_while_stopped(older, store_url, tmp_path, monkeypatch):
+    path = tmp_path / "cluster.yaml"
+    path.write_text(json.dumps({"name": "a-city", "data_directory": str(tmp_path), "store": {"url": store_url}}))
+
+    def user(*words):
+        return CliRunner().invoke(main, ["user", *words, "--config", str(path)])
+
+    assert user("add", "ana", "--role", "operator").exit_code == 0
+    monkeypatch.setattr(user_change, "has_coordinator", AsyncMock(return_value=True))
+    assert "runs an older release" in user("add", "bob", "--role", "operator").output
+    listed = user("list").output
+    assert ("ana" in listed, "bob" in listed) == (True, False)
+    assert older.stored_format() == FORMAT - 1
+
+
+def test_only_the_coordinator_of_the_latest_term_raises_the_format(older, store_url):
+    config = Config(name="a-city", store=StoreSettings(store_url))
+    LeaseTable(older, Candidate("actor", "node", "host", 1)).create()
+    Ownership(older, "coordinator", 2).acquire()
+    with closing(PostgresCoordinatorStore(config, 1)) as store, pytest.raises(Fenced):
+        store.open()
+    assert older.stored_format() == FORMAT - 1
+    with closing(PostgresCoordinatorStore(config, 3)) as store:
+        store.open()
+    assert older.stored_format() == FORMAT
