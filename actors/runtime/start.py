@@ -34,6 +34,7 @@ from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
 from cluster.config import Config, TlsFiles
 from cluster.config.mqtt_limits import mqtt_limits
+from cluster.config.ports import MQTT_PORT
 from cluster.coordinator.records import State
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.messages import (
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
     from cluster.connection_point.machine import ConnectionPoint
     from cluster.coordinator.machine import Coordinator
 
-MQTT_PORT = 1883
 SLOTS = 2047
 
 

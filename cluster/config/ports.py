@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator
 from cluster.config.listeners import ALL_INTERFACES
 from cluster.config.sections import Config
 
+MQTT_PORT = 1883
 MAIN_PORTS = ("client_port", "mqtt.port")
 """The keys under which `port_collisions` reports the SDK port and the main MQTT port."""
 PORT_PER_SLOT = "connection point k listens on port + k, unless client_port.shared is set"
@@ -31,6 +32,14 @@ def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[st
             if not numbers.isdisjoint(other_numbers) and _share_an_address(host, other_host):
                 yield key, f"{other} uses the same port" + ("" if clients.is_shared else f"; {PORT_PER_SLOT}")
         taken.append((name, host, numbers))
+
+
+def ports_of_slot_zero(config: Config, addresses: str) -> list[int]:
+    """Return the configured ports that only connection point 0 serves, given its `StoredState.client_addresses`."""
+    bound = {address.rpartition(":")[2] for address in addresses.split()}
+    main = [port for port in (config.client_port.port, config.mqtt.port or MQTT_PORT) if str(port) in bound]
+    ports = {*main, *(one.port for one in config.mqtt_listeners.values())} - {0}
+    return [] if config.client_port.is_shared else sorted(ports)
 
 
 def _share_an_address(one: str, other: str) -> bool:

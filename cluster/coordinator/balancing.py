@@ -52,9 +52,9 @@ class Balancing:
             self._due_ms = max(self._due_ms, shared.now_ms + CALM_MS)
         elif shared.now_ms >= self._due_ms:
             self._due_ms = shared.now_ms + BETWEEN_MS
-            peer = self._placement.misplaced()
+            peer = self._placement.misplaced(self._scaling.pinned())
             if peer is not None:
-                with contextlib.suppress(TargetError):  # a slice has just become unreachable
+                with contextlib.suppress(TargetError):  # a slice is unreachable, or its rule state would not fit
                     self._move = self._scaling.relocate(peer)
 
     def _is_calm(self) -> bool:

@@ -98,6 +98,9 @@ class Drains:
                 raise TargetError(f"{runs}, and can move to another machine only with store.url")
             if all(machine.node.is_head for machine in others):
                 raise TargetError(f"{runs}, and does not move to Ray's head; add a machine first")
+        for peer, reason in self._scaling.pinned().items():
+            if peer in self._to_replace(nodes):
+                raise TargetError(f"{name} cannot be drained: {reason}")
         if lack := self._lack(self._to_replace({*nodes, *shared.stored.draining}), others):
             raise TargetError(f"{name} cannot be drained: {lack}; add a machine or scale in first")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from cluster.config import Config
@@ -145,10 +145,10 @@ class Placement:
             return self._spares
         return max(self._spares, machines * math.ceil(math.ceil(slices / machines) / (machines - 1)))
 
-    def misplaced(self) -> Peer | None:
+    def misplaced(self, pinned: Container[Peer] = ()) -> Peer | None:
         """Return a slice whose replacement would spread the cluster more evenly, or None if there is none.
 
-        Each such move lowers the cluster's total crowding, so the moves come to an end.
+        Each such move lowers the cluster's total crowding, so the moves come to an end. `pinned` slices stay.
         """
         layout, now_ms = self._layout(), self._shared.now_ms
         targets = [one.id for one in self._machines.usable() if one.free > 0 and one.suspect_until_ms <= now_ms]
@@ -160,6 +160,6 @@ class Placement:
         for peer in reversed(_in_placing_order(layout)):
             here = _crowding(peer, layout[peer], layout, partitions)
             best = min(_crowding(peer, node, layout, partitions) for node in targets)
-            if best < here:
+            if best < here and peer not in pinned:
                 gains[peer] = (best.copies < here.copies, best.layer < here.layer, peer.layer != CONNECTION_POINT)
         return max(gains, key=gains.__getitem__, default=None)

@@ -6,8 +6,11 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any
 
+import msgspec
+
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
-from cluster.config.ports import port_collisions
+from cluster.config.changes import with_changes
+from cluster.config.ports import port_collisions, ports_of_slot_zero
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
@@ -56,6 +59,7 @@ class ScaleRequests:
         shared = self._shared
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
         self._check_ports(wanted.slots[CONNECTION_POINT])
+        self._check_leavers(wanted.slots[CONNECTION_POINT], shrinks=False)
         self._begin(wanted, self._waves.relocation_strategy(), names_matchers=True)
 
     def relocate(self, peer: Peer) -> int:
@@ -176,8 +180,41 @@ class ScaleRequests:
         if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
             # Two access points could release one client's buffered subscription changes out of order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")
-        self._check_ports(wanted.slots[CONNECTION_POINT])
+        slots = wanted.slots[CONNECTION_POINT]
+        self._check_ports(slots)
+        self._check_leavers(slots, shrinks=len(slots) < len(present.slots[CONNECTION_POINT]))
         return wanted, strategy
+
+    def pinned(self) -> dict[Peer, str]:
+        """Return the slices that must not leave the cluster, each with the reason."""
+        ports = ports_of_slot_zero(self._config, self._shared.stored.client_addresses.get(0, ""))
+        reason = (
+            f"removing connection_point 0 would close port {' and '.join(map(str, ports))} for good, because its "
+            "replacement listens on other ports; set client_port.shared and restart the cluster first"
+        )
+        return {Peer(CONNECTION_POINT, 0): reason} if ports else {}
+
+    def _check_leavers(self, slots: list[int], *, shrinks: bool) -> None:
+        """Refuse to keep only these connection points if a port would close, or if their data would not fit."""
+        stored, records = self._shared.stored, self._shared.records
+        peers = records.keys() & {Peer(CONNECTION_POINT, slot) for slot in stored.wanted[CONNECTION_POINT]}
+        for peer, reason in self.pinned().items():
+            if peer in peers and peer.slot not in slots:
+                raise TargetError(reason)
+        config = with_changes(self._config, msgspec.json.decode(stored.reload.changes) if stored.reload else {})
+        # Rules start to summarise and evict state at half of the seven eighths that large clients may use.
+        budgets = [("fold_bytes", "rule state", "folding.bytes", config.folding.bytes * 7 // 16)]
+        if shrinks:  # a move drops no notification, so this only protects the memory, and need not block a drain
+            budgets.append(("durable_bytes", "queues", "durable.total_bytes", config.durable.total_bytes))
+        for gauge, what, setting, limit in budgets:
+            held = {peer.slot: records[peer].counters.get(gauge, 0) for peer in peers}
+            moving = sum(size for slot, size in held.items() if slot not in slots)
+            needed = max(held.get(slot, 0) for slot in slots) + moving // len(slots)
+            if needed > max([limit, *held.values()]):
+                raise TargetError(
+                    f"a remaining connection point would hold about {needed:,} bytes of {what}, but has space for "
+                    f"{limit:,}; raise {setting}, or retry when less is stored"
+                )
 
     def _check_ports(self, slots: list[int]) -> None:
         """Refuse to start a connection point whose port another connection point, old or new, already uses."""

@@ -28,6 +28,7 @@ from cluster.testing import LocalCluster
 from tests.support.autoscaling import policy, seen
 from tests.support.conversation import conversation
 from tests.support.selection import slow
+from tests.support.waiting import deadline
 
 SIZES = {"connection_point": 3, "access_point": 2, "matcher": 4, "exit_point": 2}
 STEP_MS = 100
@@ -128,7 +129,7 @@ class Site(LocalCluster):
         self.forgetting = asyncio.create_task(forget())
 
     async def until(self, condition):
-        async with asyncio.timeout(60):
+        async with deadline():
             while not condition():
                 await asyncio.sleep(0.002)
 
@@ -209,6 +210,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("writes", [2, 5, *map(slow, (0, 1, 3, 4, *range(6, 16)))])
 @pytest.mark.parametrize("fault", FAULTS)
 @conversation
@@ -393,3 +395,16 @@ def test_the_command_shows_progress_and_exits_with_1_if_the_drain_is_undone(monk
     assert result.stderr.startswith("kittiwake: draining ip-b: 4 slices and 0 clients left; waiting for operation 1")
     result = CliRunner().invoke(main, ["drain", "ip-b", "--config", "undone", "--json"])
     assert (result.exit_code, json.loads(result.stdout)[0]["state"]) == (1, "in service")
+
+
+@conversation
+async def test_the_only_holder_of_the_configured_port_is_neither_drained_nor_rebalanced(monkeypatch):
+    async with Site(monkeypatch, "a") as site:
+        shared = site.coordinator._shared
+        shared.stored.client_addresses[0] = "ip-a:7400"
+        site.capacity |= {"b": 20, "c": 20}
+        await site.until(lambda: sum(one.layer == "connection_point" for one in site.on("a")) == 1)
+        assert ("connection_point", 0) in site.on("a")
+        with pytest.raises(KittiwakeError, match=r"ip-a cannot be drained: .* would close port 7400"):
+            await site.admin.drain("a")
+        assert not shared.stored.draining
