@@ -466,7 +466,7 @@ class ConnectionPoint:
             **self._limit_watch.gauges,
             "durable_sessions": len(parts.resident_sessions),
             "durable_arriving": len(parts.resident_sessions.arriving),
-            "durable_bytes": parts.resident_sessions.usage.bytes,
+            "durable_bytes": parts.resident_sessions.usage.bytes + parts.resident_sessions.usage.carried,
             "unstored_portions": parts.journal.pending,
             **WritesWait(parts.journal.waits_for).gauges(),
             "in_flight": parts.publication_intake.outcomes.in_flight,

@@ -30,19 +30,45 @@ class SharedUsage:
     def __init__(self) -> None:
         self.bytes = 0
         self.by_sharer: Counter[str] = Counter()
+        self.carried = 0
+        """The bytes that are exempt from the limits because of a migration. The other counts exclude them."""
 
 
 class Share:
-    """One session's access to the `SharedUsage`, which counts the session's bytes for its user."""
+    """One session's access to the `SharedUsage`, which counts the session's bytes for its user.
 
-    __slots__ = ("_sharer", "_usage", "is_owned")
+    The bytes that a migrated session has *carried* here are counted apart, so that they evict nothing from any queue.
+    """
+
+    __slots__ = ("_sharer", "_usage", "carried", "held", "is_owned", "saved")
 
     def __init__(self, usage: SharedUsage, client_id: str) -> None:
         self._usage = usage
         self._sharer = sharer_of(client_id)
         self.is_owned = False
+        self.held = 0
+        self.carried = 0
+        """The session drops nothing while it holds at most this many bytes."""
+        self.saved = 0
+        """The value of `carried` that was last passed to the journal."""
+
+    def carry(self, size: int) -> None:
+        """Set how many of the session's bytes are exempt from the limits."""
+        held = self.held
+        self.add(-held)
+        self.carried = min(size, held)
+        self.add(held)
+
+    def can_carry_all(self, limit: int) -> bool:
+        """Return whether the carried bytes of all sessions would be within `limit` with all of this session's."""
+        return self._usage.carried + self.held - self.carried <= limit
 
     def add(self, size: int) -> None:
+        self.held += size
+        if self.carried:
+            exempt = min(self.held, self.carried) - min(self.held - size, self.carried)
+            self._usage.carried += exempt
+            size -= exempt
         self._usage.bytes += size
         by_sharer = self._usage.by_sharer
         by_sharer[self._sharer] += size
@@ -156,7 +182,7 @@ class UnsettledQueue:
     def over(self) -> bool:
         """Whether the session's quota, or the limit for all sessions together, is exceeded."""
         config = self._config
-        return (
+        return self._share.held > self._share.carried and (
             len(self.entries) > config.queue_messages
             or self.bytes > config.queue_bytes
             or not self._share.fits(0, config.total_bytes)

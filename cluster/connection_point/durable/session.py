@@ -69,6 +69,8 @@ SPARED = 250_000
 
 It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
 """
+CARRIED = 0
+"""The key of `Share.carried` among the stored delivery counts. It is no position, so earlier releases ignore it."""
 
 
 _NO_SHELF = Shelf(0, Share(SharedUsage(), ""), Durable())
@@ -193,6 +195,8 @@ class DurableSession(SessionQueue):
         session._resume_places(state)
         if saved.deliveries:
             known = decode_deliveries(saved.deliveries)
+            session._share.saved = known.get(CARRIED, 0)
+            session._share.carry(session._share.saved)
             delivery_progress.deliveries = {one: count for one, count in known.items() if one in queue.entries}
         session._settlement.only(session._redelivered_for)
         # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
@@ -293,9 +297,22 @@ class DurableSession(SessionQueue):
 
     def _trim(self) -> None:
         """Drop the notifications that exceed the quota."""
+        if self._is_carrying():
+            self._share.carry(self._share.held)
         if self._unread is not None:
             self._unread.trim()
         self._settlement.trim()
+
+    def _is_carrying(self) -> bool:
+        """Return whether new notifications are exempt from the limits because of a migration."""
+        config, share = self._config, self._share
+        if self.arriving is not None or self.frozen_to is not None:
+            return share.held <= 2 * config.queue_bytes  # bounds a migration that is stuck
+        if not share.carried and (self.marks is None or self.window):
+            return False
+        # Until they have caught up, migrated sessions share a budget of their own, as they did before the move.
+        is_within_quota = self.unsettled <= config.queue_messages and share.held <= config.queue_bytes
+        return is_within_quota and share.can_carry_all(config.total_bytes)
 
     @property
     def last(self) -> Position:
@@ -635,8 +652,9 @@ class DurableSession(SessionQueue):
 
     def freeze(self, to: int) -> None:
         """Start moving the session to the slot `to`. It stops accepting notifications once that is on disk."""
-        self._read_all()
         self.frozen_to = to
+        self._share.carry(self._share.held)
+        self._read_all()
         self.save()
 
     def handed(self) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
@@ -699,8 +717,8 @@ class DurableSession(SessionQueue):
             if len(kept) < len(numbers):
                 self._settlement.narrow(entry, columns.pack(columns.UINT32, kept))
         self._settlement.only(self._redelivered_for)
+        self._share.carry(self._share.held)
         self.save()
-        self._settlement.trim()
 
     def deduplicate(self, chunk: Chunk) -> Chunk:
         """Remove the publications that this migrated session has already received, here or before it moved."""
@@ -765,9 +783,12 @@ class DurableSession(SessionQueue):
         if self._unread is not None:
             writes += self._shelf.gather()
         writes.append(SaveSession(self.number, msgspec.msgpack.encode(self._state())))
-        if self._delivery_progress.counted:
-            self._delivery_progress.counted = False
-            writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(self._delivery_progress.deliveries)))
+        share = self._share
+        share.carried = min(share.carried, share.held)  # the exemption shrinks as the client catches up
+        if self._delivery_progress.counted or share.carried != share.saved:
+            self._delivery_progress.counted, share.saved = False, share.carried
+            counts = self._delivery_progress.deliveries | ({CARRIED: share.carried} if share.carried else {})
+            writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(counts)))
         return writes, _Receipt(queue.next - 1, self._delivery_progress.gather(), given, list(self._places.closed))
 
     def _state(self) -> SavedState:

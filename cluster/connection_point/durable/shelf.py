@@ -101,6 +101,8 @@ class Shelf:
             or self.bytes + size > config.queue_bytes
             or not self._share.fits(0, config.total_bytes)
         ):
+            if self._share.held <= self._share.carried:
+                return
             if self._closed:
                 self._drop_closed()
                 continue

@@ -1,0 +1,70 @@
+"""A migration drops nothing, even if the queues exceed the budget of the connection point that takes them."""
+
+import pytest
+
+from cluster.config import Config, Durable, Layers
+from cluster.coordinator.scaling import ScaleRequests
+from cluster.testing import LocalCluster
+from tests.support.cluster.durable import HOME, durable, take
+from tests.support.cluster.faults import (
+    crash,
+    gauge,
+    machine_of,
+)
+from tests.support.conversation import conversation
+from tests.support.waiting import until
+
+CONFIG = Config(layers=Layers(connection_points=2), durable=Durable(total_bytes=150_000))
+
+
+@pytest.fixture(autouse=True)
+def _queues_grow_after_the_check(monkeypatch):
+    monkeypatch.setattr(ScaleRequests, "_check_leavers", lambda *_, **__: None)
+
+
+async def publish(local, numbers):
+    async with local.connect("p") as publisher:
+        for n in numbers:
+            await publisher.publish({"n": n, "text": "x" * 10_000})
+
+
+async def fill_and_move(local):
+    for slot, name in enumerate(("stays", "moves")):
+        async with durable(local, name, connection_point=slot) as client:
+            await client.subscribe("n >= 0")
+    await publish(local, range(10))
+    await local.admin.scale(connection_points=1)
+
+
+@conversation
+async def test_nothing_is_dropped_on_arrival_or_by_later_publications_or_a_restart():
+    async with LocalCluster(config=CONFIG) as local:
+        await fill_and_move(local)
+        await publish(local, [10, 11])
+        assert gauge(local, "dropped_quota") == 0
+        crash(local, HOME)
+        await until(lambda: local.status()["recovered"] == 1)
+        await publish(local, [12, 13])
+        assert gauge(local, "durable_bytes") > 280_000
+        for name in ("stays", "moves"):
+            async with durable(local, name) as client:
+                assert [n for n, _ in await take(await client.take_up(0), 14)] == list(range(14))
+        usage = machine_of(local, HOME).parts.resident_sessions.usage
+        await until(lambda: 0 < usage.bytes == usage.carried < 11_000)  # the last ones are not acknowledged
+
+
+@conversation
+async def test_the_queues_stay_bounded_after_a_move():
+    async with LocalCluster(config=CONFIG) as local:
+        await fill_and_move(local)
+        await publish(local, range(10, 50))
+        assert 250_000 < gauge(local, "durable_bytes") <= 300_000
+
+
+@conversation
+async def test_disconnecting_a_client_for_its_move_does_not_trim_its_queue():
+    async with LocalCluster(config=CONFIG) as local, durable(local, connection_point=1) as client:
+        await client.subscribe("n >= 0", policy="block")
+        await publish(local, range(20))
+        await local.admin.scale(connection_points=1)
+        assert gauge(local, "durable_bytes") > 200_000
