@@ -3,7 +3,7 @@
 An unlisted segment is redundant only while another file has its rows. It shows that the manifest has lost commits if
 
 * its term is higher than the manifest's, because a writer creates its manifest first;
-* the manifest's writer wrote it past the manifest's end, and has already deleted the rows' write-ahead file; or
+* the manifest's writer wrote it past the manifest's end, and no write-ahead file has its rows; or
 * it starts where a listed segment starts that is missing, as the result of a compaction does.
 
 No writer takes over such a log, because a new term would hide this evidence, and reuse offsets and file names.
@@ -56,14 +56,18 @@ def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
     files = segment_files(disk, "" if isinstance(disk, LocalDisk) else max(days, default=""))  # a day costs a request
     manifest = read_newest(disk, slot)  # after the listing, because a writer may be running
     starts = {one.first: path for path, one in manifest.segments.items()}
-    for path, one in files.items():
+    first_by_day: dict[str, int] = {}
+    for path, one in sorted(files.items()):
         if one.slot != slot or path in manifest.segments:
             continue
         is_unknown = one.term > manifest.term or (one.first in starts and disk.size(starts[one.first]) < 0)
         if one.term == manifest.term and one.first >= manifest.next and local is not None:
             from cluster.output.write_ahead import read_wal  # slow to import
 
-            is_unknown = all(file.first > one.first for file in read_wal(local, slot, manifest.next))
+            ahead = read_wal(local, slot, manifest.next)
+            # A power failure can cut a write-ahead file during its seal, but that leaves only one segment per day.
+            is_later = first_by_day.setdefault(path.partition("/")[0], one.first) < one.first
+            is_unknown = all(file.first > one.first or (is_later and file.next <= one.first) for file in ahead)
         if is_unknown and read_newest(disk, slot) == manifest:
             state = "outdated" if manifest.lines else "missing"
             reason = f"the manifest is {state}, and segments such as {path} may have the only copy of their rows"

@@ -138,3 +138,14 @@ def test_other_files_beside_the_segments_are_kept(disk):
     writer.tidying.finish()
     writer.close()
     assert (len(segments(disk.root)), verify(disk).problems) == (4, [])
+
+
+def test_an_old_write_ahead_file_does_not_excuse_the_later_segments(disk, tmp_path):
+    writer = start(disk)
+    writer.append([matched(1)], 1)
+    shutil.copytree(folder := disk.root / slot_folder(0), tmp_path / "copy")
+    seal(seal(writer)).close()
+    shutil.rmtree(folder)
+    shutil.copytree(tmp_path / "copy", folder)
+    with pytest.raises(OutputError, match="the manifest is outdated"):
+        start(disk)
