@@ -33,6 +33,10 @@ class SharedUsage:
         self.carried = 0
         """The bytes that are exempt from the limits because of a migration. The other counts exclude them."""
 
+    def counted(self, limit: int) -> int:
+        """Return the bytes that count against `limit`. The exemption is capped, or each move would add a budget."""
+        return self.bytes + self.carried - limit if self.carried > limit else self.bytes
+
 
 class Share:
     """One session's access to the `SharedUsage`, which counts the session's bytes for its user.
@@ -78,10 +82,11 @@ class Share:
     def fits(self, size: int, limit: int) -> bool:
         """Return whether `size` more bytes are within the limit for all sessions, or the user's part of its reserve."""
         usage, sharer = self._usage, self._sharer
-        if usage.bytes + size <= limit:
+        used = usage.counted(limit)
+        if used + size <= limit:
             return True
         has_share = self.is_owned or sharer.startswith(PUBLISHER_PREFIX)
-        return has_share and may_take(sharer, size, limit=limit, used=usage.bytes, held=usage.by_sharer[sharer])
+        return has_share and may_take(sharer, size, limit=limit, used=used, held=usage.by_sharer[sharer])
 
 
 class UnsettledQueue:

@@ -70,7 +70,7 @@ class LimitWatch:
         if limit:  # 0 turns durable sessions off
             yield self._use(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))
         # Queues that may not drop exceed their limit instead, and hold back the publishers.
-        fill = sessions.usage.bytes / durable.total_bytes
+        fill = max(sessions.usage.counted(durable.total_bytes), sessions.usage.carried) / durable.total_bytes
         yield self._use("durable.total_bytes", fill, has_refused=has_dropped or fill > 1)
         yield self._use("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False

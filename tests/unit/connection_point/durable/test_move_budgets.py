@@ -7,6 +7,7 @@ from cluster.coordinator.scaling import ScaleRequests
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import HOME, durable, take
 from tests.support.cluster.faults import (
+    connection_points_of,
     crash,
     gauge,
     machine_of,
@@ -68,3 +69,13 @@ async def test_disconnecting_a_client_for_its_move_does_not_trim_its_queue():
         await publish(local, range(20))
         await local.admin.scale(connection_points=1)
         assert gauge(local, "durable_bytes") > 200_000
+
+
+@conversation
+async def test_further_moves_add_no_budget():
+    async with LocalCluster(config=CONFIG) as local:
+        await fill_and_move(local)
+        for _ in range(3):
+            await local.admin.replace("connection_point", connection_points_of(local)[0].slot)
+            await publish(local, range(20))
+        assert 250_000 < gauge(local, "durable_bytes") <= 300_000
