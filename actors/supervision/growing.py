@@ -85,7 +85,7 @@ class Growth:
                 capacity=capacity,
                 ours=ours,
                 foreign=min(self._unexplained.get(one.id, [0])),
-                pinned=one.node.is_head or (one.node.is_local and not self._has_store),
+                pinned=one.node.is_head or (one.node.is_local and not self._has_store) or drains.is_pinned(one.id),
                 coordinator=one.node.is_local,
                 drain="" if progress["state"] == "in service" else progress["state"],
                 released=progress["by_autoscaler"],

@@ -98,11 +98,16 @@ class Drains:
                 raise TargetError(f"{runs}, and can move to another machine only with store.url")
             if all(machine.node.is_head for machine in others):
                 raise TargetError(f"{runs}, and does not move to Ray's head; add a machine first")
-        for peer, reason in self._scaling.pinned().items():
-            if peer in self._to_replace(nodes):
-                raise TargetError(f"{name} cannot be drained: {reason}")
+        try:
+            self._scaling.plan_evacuation(self._to_replace(nodes), sizes_in(shared.stored.target))
+        except TargetError as error:
+            raise TargetError(f"{name} cannot be drained: {error}") from None
         if lack := self._lack(self._to_replace({*nodes, *shared.stored.draining}), others):
             raise TargetError(f"{name} cannot be drained: {lack}; add a machine or scale in first")
+
+    def is_pinned(self, node: str) -> bool:
+        """Return whether a Ray node runs a slice that must not leave."""
+        return not self._scaling.pinned().keys().isdisjoint(self._to_replace({node}))
 
     def _lack(self, peers: list[Peer], others: list[Machine]) -> str:
         """Return why these slices do not fit on the other machines, or an empty string if they do."""

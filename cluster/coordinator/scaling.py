@@ -56,11 +56,15 @@ class ScaleRequests:
 
     def evacuate(self, peers: Collection[Peer], sizes: Mapping[str, int]) -> None:
         """Start an operation that removes these slices, and adds as many as the layers need to have these sizes."""
+        self._begin(self.plan_evacuation(peers, sizes), self._waves.relocation_strategy(), names_matchers=True)
+
+    def plan_evacuation(self, peers: Collection[Peer], sizes: Mapping[str, int]) -> Target:
+        """Return the target of `evacuate`, or raise TargetError if it would refuse."""
         shared = self._shared
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
         self._check_ports(wanted.slots[CONNECTION_POINT])
         self._check_leavers(wanted.slots[CONNECTION_POINT], shrinks=False)
-        self._begin(wanted, self._waves.relocation_strategy(), names_matchers=True)
+        return wanted
 
     def relocate(self, peer: Peer) -> int:
         """Start an operation that replaces a slice to move it to another machine, and return the operation's number."""

@@ -185,6 +185,7 @@ class Site(LocalCluster):
         assert received == [list(range(sent))] * 6
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", "ab")
 @conversation
 async def test_a_drain_moves_slices_sessions_and_the_coordinator(monkeypatch, name):
@@ -405,6 +406,7 @@ async def test_the_only_holder_of_the_configured_port_is_neither_drained_nor_reb
         site.capacity |= {"b": 20, "c": 20}
         await site.until(lambda: sum(one.layer == "connection_point" for one in site.on("a")) == 1)
         assert ("connection_point", 0) in site.on("a")
+        assert [site.coordinator.drains.is_pinned(node) for node in "ab"] == [True, False]
         with pytest.raises(KittiwakeError, match=r"ip-a cannot be drained: .* would close port 7400"):
             await site.admin.drain("a")
         assert not shared.stored.draining
