@@ -1,0 +1,14 @@
+"""Locates the programs and stored data of earlier releases."""
+
+from tests.support.manual import ROOT
+
+RELEASED = ROOT / "tests" / "released"
+RELEASES = sorted(script.parent.name for script in RELEASED.glob("*/compare.py"))
+"""The folders in RELEASED, each named COMMIT or COMMIT-VERSION."""
+DATA_DIRECTORIES = [
+    (release, ending)
+    for release in RELEASES
+    for ending in ("killed", "stopped")
+    if (RELEASED / release / "data" / f"{ending}.tar.gz").exists()
+]
+"""The archived data directories, by release and by how their cluster ended."""
