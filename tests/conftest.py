@@ -1,4 +1,4 @@
-"""Distributes the whole suite over two processes. A part of the suite named on the command line runs in one process."""
+"""Isolates the tests from the machine, and provides the servers that they share."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from xdist.remote import Producer
-from xdist.scheduler import LoadScopeScheduling
 
 from actors.launch import prepare_environment
 from actors.logs import stop_logging
@@ -21,7 +19,7 @@ from bench.common import environment
 from bench.common.servers import PostgresServer, s3_server
 from tests.support.outside import needs_programs
 
-pytest_plugins = ["tests.support.selection"]
+pytest_plugins = ["tests.support.selection", "tests.support.scheduling"]
 
 # pytest explains failed assertions only in test modules and in the modules that are registered here.
 _ROOT = Path(__file__).parents[1]
@@ -45,11 +43,6 @@ sys.dont_write_bytecode = False
 
 # Every benchmark run would otherwise spend most of a second on measuring the machine's scheduling jitter.
 environment.PIECES = 10
-
-SERIAL = ("tests/live/", "tests/spark/")
-"""Folders whose tests start Ray or Spark. Each test can occupy every core, so one process runs them all, in order."""
-SHARED_CLUSTERS = {"large", "small"}
-"""Fixtures of `tests/live` whose clusters run until the last live test has ended."""
 
 
 @pytest.fixture(scope="session")
@@ -89,44 +82,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--paho", metavar="FOLDER", help="a checkout of paho.mqtt.testing, for tests/suites")
 
 
-def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Return the number of worker processes; 0 runs the tests in this process."""
-    whole = config.args_source is not pytest.Config.ArgsSource.ARGS
-    return 2 if whole else 0
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the longest group of tests first, so that neither process is idle at the end.
-
-    Files that use SHARED_CLUSTERS follow the other live tests, some of which count processes or use the default ports.
-    """
-    sharing = {item.path for item in items if SHARED_CLUSTERS & set(getattr(item, "fixturenames", ()))}
-    items.sort(
-        key=lambda item: (
-            not item.nodeid.startswith(SERIAL),
-            not item.nodeid.startswith("tests/live/"),
-            item.path in sharing,
-        )
-    )
-
-
 def pytest_collection_finish() -> None:
     """Exclude the collected modules and tests from garbage collection, and collect as rarely as a slice does."""
     gc.freeze()
     gc.set_threshold(20_000)
-
-
-class FileScheduling(LoadScopeScheduling):
-    """Assigns whole files to processes, in collection order. The SERIAL folders count as one file."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        file = nodeid.partition("::")[0]
-        return "serial" if file.startswith(SERIAL) else file
-
-
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileScheduling:
-    config.option.loadscopereorder = False
-    return FileScheduling(config, log)
 
 
 @pytest.fixture(autouse=True)
@@ -134,3 +93,11 @@ def _own_log_handler():
     """Remove the log handler that an actor has installed, whose pending summaries would appear in a later test."""
     yield
     stop_logging()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _small_heap():
+    """Freeze what a module leaves alive, such as caches. Every later collection would otherwise scan it again."""
+    yield
+    gc.collect()
+    gc.freeze()

@@ -245,6 +245,23 @@ def test_test_modules_share_helpers_through_support_modules() -> None:
     assert importers == [ROOT / "tests" / "sim" / "test_mutants.py"]
 
 
+def test_helpers_of_several_folders_are_in_the_support_folder() -> None:
+    """The simulators are programs of their own, which any test may use."""
+    folders = {path.parent.name for path in ROOT.glob("tests/*/__init__.py")} - {"support", "sim", "autoscale"}
+    importers = {
+        path
+        for path in ROOT.glob("tests/*/**/*.py")
+        for folder in re.findall(r"^ *(?:from|import) tests\.(\w+)", path.read_text(encoding="utf-8"), re.MULTILINE)
+        if folder in folders and not path.is_relative_to(ROOT / "tests" / folder)
+    }
+    assert importers == {ROOT / "tests" / "sim" / "test_mutants.py"}
+
+
+def test_unit_tests_start_no_server() -> None:
+    servers = re.compile(r"\b(store_url|postgres_server|edge_broker|needs_programs|Sockets)\b")
+    assert [path for path in ROOT.glob("tests/unit/**/*.py") if servers.search(path.read_text(encoding="utf-8"))] == []
+
+
 def test_only_actors_import_ray() -> None:
     assert [name for name, target in all_imports() if is_part(target, "ray") and not is_part(name, "actors")] == []
 
@@ -375,6 +392,7 @@ def test_the_map_shows_who_imports_from_whom() -> None:
     assert dict(lines)["wire"] == "errors, messages"
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("module", "absent"),
     [

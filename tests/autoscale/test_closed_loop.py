@@ -35,6 +35,7 @@ def first_s(request) -> float:
     return request.param
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("hours", [3, slow(24)])
 def test_steady_load_changes_nothing(policy: ScalingPolicy, hours: int) -> None:
     outcome = play(1, dataclasses.replace(SCENARIOS["steady"], hours=hours), policy, COARSE_S)
@@ -53,6 +54,7 @@ def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
     return msgspec.structs.replace(policy, layers=LayerPolicies(**layers))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first", "cost-first", "cupus"])
 @pytest.mark.parametrize("seed", [15, slow(24)])
 def test_steady_noise_changes_nothing_under_any_policy_with_the_default_tolerance(name: str, seed: int) -> None:
@@ -66,6 +68,7 @@ def test_steady_noise_changes_nothing_under_any_policy_with_the_default_toleranc
     assert [at for at, _ in outcome.sizes if at > SCENARIOS["steady"].settled_s] == []
 
 
+@pytest.mark.full
 def test_peaks_that_recur_are_held_where_the_policy_says_so(policy: ScalingPolicy) -> None:
     """The load rises eightfold for 20 seconds every ten minutes."""
     spikes = dataclasses.replace(SCENARIOS["spikes"], hours=1.0)
@@ -78,6 +81,7 @@ def test_peaks_that_recur_are_held_where_the_policy_says_so(policy: ScalingPolic
     assert sum(thrifty.card.replica_hours.values()) < sum(held.card.replica_hours.values())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("interval_s", [4 * COARSE_S, slow(COARSE_S)])
 def test_a_days_pattern_costs_little_more_than_the_optimum(policy: ScalingPolicy, interval_s: float) -> None:
     outcome = play(2, dataclasses.replace(SCENARIOS["daily"], hours=24), policy, interval_s)
@@ -86,6 +90,7 @@ def test_a_days_pattern_costs_little_more_than_the_optimum(policy: ScalingPolicy
     assert outcome.card.transitions >= 4, "it follows the load"
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize("name", ["step", "aborts"])
 def test_a_load_step_is_answered_within_three_transitions(
@@ -98,6 +103,7 @@ def test_a_load_step_is_answered_within_three_transitions(
     assert outcome.card.missed <= 5
 
 
+@pytest.mark.full
 def test_publications_are_answered_with_copies(policy: ScalingPolicy, first_s: float) -> None:
     outcome = play(0, SCENARIOS["step"].between(first_s, 1980), policy, 6.0)
     _, last = outcome.grids[-1]
@@ -105,6 +111,7 @@ def test_publications_are_answered_with_copies(policy: ScalingPolicy, first_s: f
     assert last.copies >= 4
 
 
+@pytest.mark.full
 def test_subscription_changes_are_answered_with_partitions_which_go_again(policy: ScalingPolicy) -> None:
     flood = dataclasses.replace(SCENARIOS["walkers"], hours=0.6, changes=lambda at: 3000.0 * (300 < at < 600))
     outcome = play(0, flood, policy, 6.0)
@@ -114,6 +121,7 @@ def test_subscription_changes_are_answered_with_partitions_which_go_again(policy
     assert outcome.grids[-1][1].size == 1
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("begin_s", "end_s"), [(3000, 6300), slow(0, 10_800)])
 def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy, begin_s: float, end_s: float) -> None:
     """The load drops to 10% while matchers send no reports. Other layers shrink at once, matchers only later."""
@@ -126,6 +134,7 @@ def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy, begin_s: floa
     assert outcome.sizes[-1][1]["matcher"] < before[-1], "heard of again, they shrink"
 
 
+@pytest.mark.full
 def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
     """At 80 times the load, one slice per layer is up to 90% busy but still meets the latency objective."""
     outcome = play(1, SCENARIOS["wakes"], policy, 30.0)
@@ -134,6 +143,7 @@ def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
     assert max(sum(sizes.values()) for _, sizes in outcome.sizes) == 4
 
 
+@pytest.mark.full
 def test_a_steep_rise_is_answered_at_once_by_what_it_needs(first_s: float) -> None:
     """The first transition already brings the matchers close to their final count."""
     policy = load_policy(CONFIGS / "latency-first.yaml")
@@ -143,6 +153,7 @@ def test_a_steep_rise_is_answered_at_once_by_what_it_needs(first_s: float) -> No
     assert rises[0]["matcher"] >= 0.7 * rises[-1]["matcher"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first"])
 def test_slices_that_share_full_cores_are_not_made_more(name: str, first_s: float) -> None:
     """The load rises tenfold on two cores. An autoscaler that ignored CPU limits would grow to 40 slices."""
@@ -152,6 +163,7 @@ def test_slices_that_share_full_cores_are_not_made_more(name: str, first_s: floa
     assert max(sum(sizes.values()) for _, sizes in outcome.sizes) <= 7
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [1, slow(2)])
 def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, seed: int, first_s: float) -> None:
     """Counting only the slices' CPU time, the eight cores seem to fit five more slices after the step at 1,800 s."""
@@ -163,6 +175,7 @@ def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, se
     assert outcome.card.missed > 1, "it is asked for more"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(1, 2))
 def test_where_cores_are_free_clients_are_no_reason_not_to_grow(
     policy: ScalingPolicy, seed: int, first_s: float
@@ -174,6 +187,7 @@ def test_where_cores_are_free_clients_are_no_reason_not_to_grow(
     assert outcome.card.transitions >= 2
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("name", "most"), [("stay", 2), ("churn", 4)])
 def test_connection_points_are_for_those_who_connect(name: str, most: int) -> None:
     """Long-lived connections justify only one spare connection point; reconnecting clients justify more."""
@@ -185,6 +199,7 @@ def test_connection_points_are_for_those_who_connect(name: str, most: int) -> No
         assert outcome.card.missed == 0
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("at_s", [208, 240])
 def test_nothing_shrinks_as_the_load_rises(policy: ScalingPolicy, at_s: float) -> None:
     """One matcher suffices throughout, and the 240 s scale-in delay expires shortly after the load rises."""
@@ -196,12 +211,14 @@ def test_nothing_shrinks_as_the_load_rises(policy: ScalingPolicy, at_s: float) -
     assert shrunk_s >= at_s + 240
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["skew", "slow", "full", "spikes", "growth", "steal"])
 def test_limits_hold_whatever_comes(policy: ScalingPolicy, name: str) -> None:
     scenario = dataclasses.replace(SCENARIOS[name], hours=min(1.0, SCENARIOS[name].hours))
     assert play(3, scenario, policy, 10.0).trouble == []
 
 
+@pytest.mark.full
 def test_a_run_is_the_same_each_time(policy: ScalingPolicy) -> None:
     scenario = dataclasses.replace(SCENARIOS["ramp"], hours=0.2)
     assert play(7, scenario, policy, 5.0).sizes == play(7, scenario, policy, 5.0).sizes
@@ -224,6 +241,7 @@ def test_the_reckoned_cluster_does_what_it_is_to_stand_for() -> None:
     assert not signals.transition
 
 
+@pytest.mark.full
 def test_the_command_prints_a_line_a_seed_and_fails_with_trouble() -> None:
     done = CliRunner().invoke(main, ["--seeds", "1", "--scenario", "full", "--interval", "30", "--sizes"])
     assert done.exit_code == 0, done.output

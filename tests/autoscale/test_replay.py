@@ -20,6 +20,8 @@ from tests.autoscale.run import play
 from tests.autoscale.scenarios import SCENARIOS
 from tests.support.selection import slow
 
+pytestmark = pytest.mark.full
+
 CONFIGS = Path(__file__).parents[2] / "configs"
 INTERVAL_S = 5.0
 

@@ -14,6 +14,7 @@ from tests.support.manual import DOCS, ROOT, blocks, page
 
 PRODUCT = ("actors", "autoscaler", "cluster")
 FOLDERS = (*PRODUCT, "bench", "configs", "tests", ".ci")
+FOREIGN = {"node_modules", "released"}
 every_page = pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
 
 
@@ -41,7 +42,7 @@ def resolves(link, folder, same_page=None):
 
 
 def source_files(*folders):
-    files = (path for folder in folders for path in (ROOT / folder).rglob("*") if "node_modules" not in path.parts)
+    files = (path for folder in folders for path in (ROOT / folder).rglob("*") if not FOREIGN & set(path.parts))
     return [path for path in files if path.suffix in {".py", ".yaml", ".yml", ".js", ".html"}]
 
 
@@ -59,11 +60,16 @@ def test_cited_paths_and_modules_exist(path):
     assert [name for name, place in places.items() if not (place.is_dir() or place.with_suffix(".py").exists())] == []
 
 
-@every_page
-def test_cited_settings_exist(path):
+@pytest.fixture(scope="module")
+def keys():
     keys = {section.key: {one.key for one in section.settings} for section in sections()}
     # These are attributes.
     keys["ngsi"] |= {"service", "path", "alteration", "change", "notify", "subscription", "user", "writer"}
+    return keys
+
+
+@every_page
+def test_cited_settings_exist(path, keys):
     cited = re.findall(r"`(\w+)\.(\w+)[`:.]", prose(path).partition("<!-- generated:begin -->")[0])
     files = {"py", "yaml", "secret", "env", "pem", "key"}
     assert [(section, key) for section, key in cited if section in keys and key not in keys[section] | files] == []
@@ -75,6 +81,7 @@ def test_the_index_lists_every_page():
     assert set(DOCS.rglob("*.md")) - {index} - topic_pages == {DOCS / link for link in links(index)}
 
 
+@pytest.mark.full
 def test_the_source_cites_only_pages_that_exist():
     broken = [
         f"{path.relative_to(ROOT)}: {link}"
@@ -85,6 +92,7 @@ def test_the_source_cites_only_pages_that_exist():
     assert broken == []
 
 
+@pytest.mark.full
 def test_troubleshooting_quotes_real_messages():
     strings = "\n".join(
         node.value

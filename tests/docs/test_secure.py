@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from actors.storage.users_file import UsersFile
 from cluster.config import load_config
 from cluster.users.document import read_users
@@ -14,6 +16,7 @@ from cluster.users.permission import Permission
 from tests.support import manual
 
 
+@pytest.mark.full
 def test_the_steps_lead_to_a_broker_that_may_start(tmp_path: Path) -> None:
     (steps,) = manual.blocks(manual.marked("how-to/secure.md", "steps"), "sh")
     *lines, last = steps.splitlines()

@@ -11,6 +11,9 @@ from cluster.client.address import Connector
 from cluster.config import Config, Layers
 from cluster.messages import EXIT_POINT
 from cluster.testing import LocalCluster
+from tests.support.cluster.faults import (
+    connection_points_of,
+)
 from tests.support.fault_proxy import FaultProxy
 
 LAYERS = Layers(connection_points=2, access_points=2, matchers=2, exit_points=2)
@@ -81,7 +84,7 @@ def way_to(local: LocalCluster, *places: int) -> Connector:
         nonlocal turn
         place = places[turn % len(places)]
         turn += 1
-        return local._open(local._assembly.connection_points()[place], factory())
+        return local._open(connection_points_of(local)[place], factory())
 
     return connector
 

@@ -181,6 +181,7 @@ QUICK = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("kind", "fault"),
     [

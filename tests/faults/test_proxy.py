@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from cluster.client.address import tcp_connector
 from tests.support.conversation import conversation
 from tests.support.fault_proxy import FaultProxy
+from tests.support.waiting import until
 
 
 def frame(body: bytes) -> bytes:
@@ -187,7 +188,7 @@ async def test_what_was_held_arrives_on_the_former_connection_behind_the_next_he
         assert server.ends == ["open"]
         again_reader, again = await opened(proxy)
         again.write(frame(b"hello")[:6])
-        await asyncio.sleep(0.01)
+        await until(lambda: server.got[1:] == [frame(b"hello")[:6]])
         assert server.got[0] == frame(b"hello"), "half a frame is none"
         again.write(frame(b"hello")[6:])
         await again_reader.readexactly(9)

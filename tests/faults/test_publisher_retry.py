@@ -20,6 +20,7 @@ INSTANCE = 2**63 + 5
 KILLS = 6
 
 
+@pytest.mark.full
 @conversation
 async def test_a_killed_publisher_that_goes_on_from_its_acknowledgements_doubles_and_loses_nothing() -> None:
     rng = random.Random(22)

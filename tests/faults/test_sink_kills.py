@@ -21,7 +21,7 @@ from cluster.client import connect
 from cluster.config import load_config
 from cluster.wire.dead_letters import pending_letters
 from tests.support.outside import needs_programs
-from tests.support.selection import slow
+from tests.support.selection import slow, soak
 from tests.support.waiting import deadline
 
 BATCH = 50
@@ -100,7 +100,8 @@ async def scenario(folder, server, kills):
     print(f"{kills} kills, {published:,} readings, {len(letters)} dead letters")
 
 
-@pytest.mark.parametrize("kills", [3, slow(int(os.environ.get("KITTIWAKE_KILLS", "30")))])
+@pytest.mark.full
+@pytest.mark.parametrize("kills", [3, slow(int(os.environ.get("KITTIWAKE_KILLS", "10"))), soak(100)])
 def test_each_row_is_there_once(tmp_path, kills):
     needs_programs("initdb")
     with PostgresServer() as server:

@@ -19,7 +19,7 @@ from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
-from tests.support.outside import RELEASES, needs_releases
+from tests.support.releases import RELEASES
 
 ROOT = Path(__file__).parents[2]
 
@@ -53,6 +53,16 @@ def user_version(path, new=None):
         return database.execute("PRAGMA user_version").fetchone()[0]
 
 
+def database_from(recorded, folder):
+    """Create a database with the tables and the number of a recorded format."""
+    path = folder / f"recorded-{recorded.stem}.db"
+    statements = [line for line in recorded.read_text().splitlines() if line.startswith("CREATE ")]
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.executescript(";".join(sorted(statements, key=lambda line: " INDEX " in line)))
+    user_version(path, int(recorded.stem.rpartition("-")[2]))
+    return path
+
+
 @pytest.mark.parametrize(
     ("kind", "number", "opens", "error"),
     [
@@ -64,9 +74,13 @@ def user_version(path, new=None):
 )
 def test_an_older_database_is_upgraded_and_a_newer_one_is_refused(tmp_path, kind, number, opens, error):
     path = schemas.create_databases(tmp_path)[kind]
-    user_version(path, number - 1)
-    opens(path)
-    assert user_version(path) == number
+    name = ("coordinator", "sessions", "history")[kind]
+    older = set(schemas.RECORDED.glob(f"{name}-*.txt")) - {schemas.RECORDED / f"{name}-{number}.txt"}
+    assert older
+    for recorded in older:
+        old = database_from(recorded, tmp_path)
+        opens(old)
+        assert (user_version(old), schemas.describe_tables(old)) == (number, schemas.describe_tables(path)), old.name
     user_version(path, number + 1)
     before = path.read_bytes()
     with pytest.raises(error, match=f"{path.name}: {newer(number)}"):
@@ -118,26 +132,32 @@ if Path("actors/storage").exists():
 else:
     from actors import database, session_store, store
 CoordinatorStore = getattr(store, "CoordinatorStore", None) or store.Store
+print(store.FORMAT, session_store.FORMAT)
 for opens, path in ((CoordinatorStore, sys.argv[1]), (lambda one: session_store.SessionStore(one, None), sys.argv[2])):
     try:
         opens(Path(path))
+        print("opened")
     except database.StoreError as error:
         print(error)
 """
 
 
-@needs_releases
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_released_version_refuses_current_files(tmp_path, release):
-    archive = subprocess.run(["git", "archive", release, "actors", "cluster"], cwd=ROOT, capture_output=True)
-    if archive.returncode:
-        pytest.skip(f"commit {release} is not in this checkout: clone the whole history")
-    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive.stdout, check=True)
+    """It opens a file only if the file's format has not changed since."""
+    if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
+        pytest.skip("needs the commits of earlier releases: clone the whole history")
+    archive = subprocess.check_output(["git", "archive", release.partition("-")[0], "actors", "cluster"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
     paths = schemas.create_databases(tmp_path / "data")[:2]
-    before = [path.read_bytes() for path in paths]
-    done = subprocess.run(
-        [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths], cwd=tmp_path, capture_output=True, text=True, check=True
-    )
-    for path, line in zip(paths, done.stdout.splitlines(), strict=True):
-        assert line.startswith(f"{path}: format {user_version(path)}")
-    assert [path.read_bytes() for path in paths] == before
+    before = {path: (user_version(path), path.read_bytes()) for path in paths}
+    command = [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths]
+    released_formats, *lines = subprocess.check_output(command, cwd=tmp_path, text=True).splitlines()
+    for path, released, line in zip(paths, released_formats.split(), lines, strict=True):
+        number, content = before[path]
+        if int(released) == number:
+            assert (line, user_version(path)) == ("opened", number)
+        else:
+            assert line.startswith(f"{path}: format {number}")
+            assert path.read_bytes() == content

@@ -40,6 +40,7 @@ async def child_of_up(path):
         yield page.url
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("server", [web_command, child_of_up])
 @conversation
 async def test_a_posted_message_gets_the_attributes_of_its_device(tmp_path, monkeypatch, server):

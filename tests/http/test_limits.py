@@ -61,6 +61,7 @@ def test_a_key_is_measured_before_it_is_built():
         tracemalloc.stop()
 
 
+@pytest.mark.full
 @conversation
 async def test_bodies_have_a_share_per_user_and_a_stream_holds_none(tmp_path, monkeypatch):
     monkeypatch.setattr(bodies, "BODIES_BYTES", 8000)
@@ -77,6 +78,7 @@ async def test_bodies_have_a_share_per_user_and_a_stream_holds_none(tmp_path, mo
         await api.post("publish", padded, user="bob")
 
 
+@pytest.mark.full
 @conversation
 async def test_streams_have_a_share_per_user(tmp_path):
     set_users(tmp_path, ROLES)

@@ -7,11 +7,14 @@ import sys
 import pytest
 
 from tests.support.conversation import conversation
-from tests.support.selection import slow
+from tests.support.selection import slow, soak
 from tests.support.web.http_api import api_of, set_users
 
 
-@pytest.mark.parametrize(("phases", "examples"), [("examples,fuzzing", 5), slow("examples,coverage,fuzzing", 300)])
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("phases", "examples"), [("examples,fuzzing", 5), slow("examples,coverage,fuzzing", 50), soak("fuzzing", 300)]
+)
 @conversation
 async def test_schemathesis_finds_no_fault(tmp_path, phases, examples):
     set_users(tmp_path, {"boss": {"publish": "all", "receive": "all", "past": "1d"}})

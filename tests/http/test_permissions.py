@@ -78,6 +78,7 @@ async def publish_by_ngsi(_, ngsi, user, reading):
     assert response.status == (204 if reading["name"] in TABLE[user][0] else 403)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "publish", [publish_by_sdk, publish_by_mqtt, publish_by_http, publish_on_a_topic, publish_by_ngsi]
 )
@@ -135,6 +136,7 @@ async def receive_by_ngsi(_, ngsi, user):
     return {one["name"] for one in (response.body if response.status == 200 else [])} - {"last"} or None
 
 
+@pytest.mark.full
 @conversation
 async def test_each_user_receives_the_same_by_every_protocol(tmp_path):
     set_users(tmp_path, ROLES)

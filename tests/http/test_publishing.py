@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from itertools import product
 
 import aiomqtt
+import pytest
 
 from actors.web.api import clients, publishing
 from tests.support.conversation import conversation
@@ -137,6 +138,7 @@ async def test_a_key_replaces_the_retained_reading(tmp_path):
         assert [one["attributes"]["t"] for one in (await api.get("latest"))["readings"]] == [2, 4]
 
 
+@pytest.mark.full
 @conversation
 async def test_a_message_on_a_topic_reaches_mqtt_subscribers_unchanged(tmp_path):
     set_users(tmp_path, ROLES | {"lamps": {"publish": "topic starts_with 'lamp/'"}})
@@ -178,6 +180,7 @@ async def test_uplinks_of_network_servers_become_readings(tmp_path):
         assert silent["station"] == "roof"
 
 
+@pytest.mark.full
 @conversation
 async def test_a_blocked_publisher_gets_429_and_then_504(tmp_path, monkeypatch):
     monkeypatch.setattr(clients, "REQUESTS_MAX", 1)

@@ -21,6 +21,7 @@ ROLES = {"boss": {"publish": "all", "receive": "all", "past": "1d"}, "viewer": {
 EVENT_SOURCE = Path(sys.prefix, "node/node_modules/eventsource")
 
 
+@pytest.mark.full
 @conversation
 async def test_a_stream_has_readings_and_the_results_of_rules(tmp_path):
     async with api_of(tmp_path) as api:
@@ -37,6 +38,7 @@ async def test_a_stream_has_readings_and_the_results_of_rules(tmp_path):
             assert await alarms.next() == ("end", {})
 
 
+@pytest.mark.full
 @conversation
 async def test_a_bad_subscription_gets_a_status_before_the_stream_begins(tmp_path):
     set_users(tmp_path, ROLES)
@@ -55,6 +57,7 @@ async def test_a_bad_subscription_gets_a_status_before_the_stream_begins(tmp_pat
                 assert ((await resuming.next())[0], resuming.last_id) == ("failure", "17.5")
 
 
+@pytest.mark.full
 @conversation
 async def test_the_past_resumes_a_stream_or_a_gap_is_reported(tmp_path):
     set_users(tmp_path, ROLES)
@@ -73,6 +76,7 @@ async def test_the_past_resumes_a_stream_or_a_gap_is_reported(tmp_path):
         await api.get("latest", 422, "boss", since="1m", per="truck", limit=1)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_stream_ends_with_its_login_and_a_ticket_with_its_stream(tmp_path, monkeypatch):
     monkeypatch.setattr(receiving, "HEARTBEAT_S", 3600)
@@ -90,6 +94,7 @@ async def test_a_stream_ends_with_its_login_and_a_ticket_with_its_stream(tmp_pat
         await api.get("events", 401, ticket=(await api.post("tickets", b"", user="boss"))["ticket"])
 
 
+@pytest.mark.full
 @conversation
 async def test_a_stream_continues_while_its_connection_point_is_replaced(tmp_path):
     async with api_of(tmp_path) as api, api.events(filter="exists n") as stream:
@@ -109,6 +114,7 @@ async def test_a_stream_continues_while_its_connection_point_is_replaced(tmp_pat
             assert (name, data.get("attributes")) == ("message", {"n": n}), data
 
 
+@pytest.mark.full
 @conversation
 async def test_partial_accepts_an_incomplete_past(tmp_path):
     async with api_of(tmp_path):  # this run stores nothing
@@ -124,6 +130,7 @@ async def test_partial_accepts_an_incomplete_past(tmp_path):
         assert "needs since" in (await api.get("events", 400, partial="true"))["error"]
 
 
+@pytest.mark.full
 @conversation
 async def test_a_stream_with_since_in_its_filter_resumes(tmp_path):
     async with api_of(tmp_path, output=OUTPUT) as api:
@@ -166,6 +173,7 @@ async def test_a_bearer_token_publishes_and_subscribes(tmp_path):
         assert [one["attributes"] for one in found["readings"]] == [{"n": 1}]
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not EVENT_SOURCE.exists(), reason="eventsource: run .ci/node-clients")
 @conversation
 async def test_an_event_source_reads_the_stream(tmp_path):

@@ -69,6 +69,7 @@ def served() -> Iterator[Served]:
         process.stdout.close()
 
 
+@pytest.mark.full
 def test_a_program_with_another_filter_hears_everything(served: Served) -> None:
     url, _ = served
     printed([sys.executable, "-c", DEAF, url, "no2 > 40"])
@@ -79,6 +80,7 @@ def test_the_example_of_the_readme_goes_on(served: Served) -> None:
     assert printed([sys.executable, "-c", README, served[0]]) == "12000 {}\n"
 
 
+@pytest.mark.full
 def test_sub_tells_why_nothing_comes_and_when_the_cluster_was_away(served: Served, tmp_path: Path) -> None:
     url, cluster = served
     terminal, other_end = os.openpty()

@@ -1,4 +1,7 @@
-"""Clusters that are shared by the live tests, because startup takes seconds."""
+"""Clusters that are shared by the live tests, because startup takes seconds.
+
+A test may stop `large` or `small`. The next test that needs the cluster starts it again.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def _unlisted() -> Iterator[None]:
 
 
 @pytest.fixture(scope="package")
-def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+def _large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     """Several slices of every layer, on fixed ports."""
     up = Up(
         tmp_path_factory.mktemp("large"),
@@ -49,13 +52,13 @@ def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
         client_port={"port": free_ports(2)},
     )
     try:
-        yield up.start()
+        yield up
     finally:
         up.kill_everything()
 
 
 @pytest.fixture(scope="package")
-def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+def _small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     """A shared process on fixed ports, with a standby coordinator and a one-second client heartbeat."""
     up = Up(
         tmp_path_factory.mktemp("small"),
@@ -66,6 +69,16 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
         metrics={"port": 0},
     )
     try:
-        yield up.start()
+        yield up
     finally:
         up.kill_everything()
+
+
+@pytest.fixture
+def large(_large: Up) -> Up:
+    return _large.start() if _large.ended else _large
+
+
+@pytest.fixture
+def small(_small: Up) -> Up:
+    return _small.start() if _small.ended else _small

@@ -192,8 +192,8 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
                     assert not any(task.done() for task in (*sending, reading, collecting)), "somebody gave up"
                     readings.done = True
                     await asyncio.gather(*sending)
+                    # Each publisher has sent MANY readings since the last fault, and its duplicates precede those.
                     await eventually(lambda: not here.missing and not away.missing)
-                    await asyncio.sleep(0.2)  # give duplicates time to arrive
                     assert attached.sessions_lost == detached.sessions_lost == 0
                     assert not attached.dropped
                     assert not detached.dropped

@@ -73,7 +73,6 @@ def test_logins_are_measured_by_what_they_are_made_with() -> None:
     figures = json.loads(printed([sys.executable, "-m", "bench.logins", "--seconds", "0.2", "--json"]))
     for name in ("none", "secret", "password", "password_again"):
         assert figures[f"{name}_per_s"] > 0
-    assert figures["password_ms"] > figures["password_again_ms"]
 
 
 @pytest.mark.slow

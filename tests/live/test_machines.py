@@ -23,8 +23,7 @@ def test_nothing_is_lost_with_a_machine(plan):
     needs_programs("initdb", "redis-server", "haproxy", "weed", "tcpdump", "ip")
     if subprocess.run(["unshare", "--net", "--pid", "--fork", "true"], capture_output=True).returncode or os.geteuid():
         pytest.skip("run the tests as root, which may create namespaces")
-    # The priority keeps the other test process from starving four machines' worth of processes.
-    command = ["nice", "-n", "-10", sys.executable, "-m", "bench.machines", "--json", "--hold=0"]
+    command = [sys.executable, "-m", "bench.machines", "--json", "--hold=0"]
     # The repair of a double fault restarts most processes, which takes minutes on a busy host.
     command += ["--timeout=300", f"--plan={','.join(plan)}"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600 + 120 * len(plan))

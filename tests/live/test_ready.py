@@ -109,6 +109,7 @@ async def test_the_first_start_of_an_edge_loses_nothing(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.soak(after=10)
 @pytest.mark.parametrize("command", ["edge", "up"])
 @pytest.mark.parametrize("start", range(50))
 @conversation

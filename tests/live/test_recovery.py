@@ -59,6 +59,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
         yield made
 
 
+@pytest.mark.quick
 def test_any_role_may_die(live: Lasting) -> None:
     broker = live.broker
 

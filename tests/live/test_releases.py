@@ -8,11 +8,12 @@ import sys
 import pytest
 
 from bench.common.process import free_ports
-from tests.support.outside import RELEASED, RELEASES, needs_programs, needs_releases
+from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
+from tests.support.releases import RELEASED, RELEASES
 from tests.support.selection import slow
 
-pytestmark = [pytest.mark.live, needs_releases]
+pytestmark = pytest.mark.live
 
 SCRIPT_S = 900
 

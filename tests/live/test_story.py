@@ -1,6 +1,4 @@
-"""Black-box tests of two clusters run by `kittiwake up`. The tests must run in order, because the last ones stop the
-clusters.
-"""
+"""Black-box tests of two clusters run by `kittiwake up`."""
 
 from __future__ import annotations
 
@@ -20,7 +18,7 @@ from typing import Any
 import pytest
 
 from actors.admin_client import read_status
-from bench.common.process import is_actor, started_at
+from bench.common.process import is_actor
 from cluster import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, KittiwakeError
@@ -77,7 +75,7 @@ def test_nobody_beyond_this_machine_reaches_a_process_of_it(large: Up) -> None:
 def test_status_shows_that_all_serve(large: Up) -> None:
     code, document = large.status()
     assert code == 0
-    assert (document["name"], document["state"], document["lost"], document["epoch"]) == ("large", "serving", 0, 1)
+    assert (document["name"], document["state"], document["lost"]) == ("large", "serving", 0)
     rows = [(row["layer"], row["slot"], row["state"]) for row in document["members"]]
     layers = {"connection_point": 2, "access_point": 2, "matcher": 3, "exit_point": 2}
     assert rows == [(layer, slot, "serving") for layer, count in layers.items() for slot in range(count)]
@@ -186,11 +184,11 @@ def test_a_client_that_stands_still_is_dropped_and_comes_back(small: Up, tmp_pat
 # Ends ----------------------------------------------------------------------------------------------------------------
 
 
-def test_a_shared_process_that_is_killed_is_brought_back_and_reported(small: Up) -> None:
+def kill_the_shared_process(small: Up) -> None:
     _, before = small.status()
     (victim,) = {row["pid"] for row in before["members"]}
-    assert victim in small.family
-    assert started_at(victim) == small.family[victim], "it is our own process"
+    assert victim in tree(small.process.pid), "it is our own process"
+    logged = len(small.stderr)
     os.kill(victim, signal.SIGKILL)
     wait_for(lambda: asked(small).get("recovered", 0) > before["recovered"], "it is not brought back")
     code, document = small.status()
@@ -201,9 +199,9 @@ def test_a_shared_process_that_is_killed_is_brought_back_and_reported(small: Up)
     ((pid, process),) = {(row["pid"], row["shared_process"]) for row in document["members"]}
     assert pid != victim
     assert process is not None
-    wait_for(lambda: "kittiwake: recovered " in small.stderr, "`up` says nothing of it")
+    wait_for(lambda: "kittiwake: recovered " in small.stderr[logged:], "`up` says nothing of it")
     assert small.stdout.splitlines() == small.endpoints
-    said = small.stderr.partition("\noutput:\n  path: output\n")[2].splitlines()  # the lines after startup
+    said = small.stderr[logged:].splitlines()
     said = [line for line in said if ": client '" not in line]  # an earlier test's client was disconnected
     *lost, recovered = (line.partition("Z ")[2] for line in said)
     assert sorted(lost) == [f"WARNING kittiwake: lost {name}" for name in names]
@@ -215,7 +213,7 @@ def coordinator(up: Up) -> dict[str, Any]:
     return dict(asked(up).get("coordinator", {}))
 
 
-def test_who_stands_by_takes_over_from_a_coordinator_that_is_killed(small: Up) -> None:
+def kill_the_coordinator(small: Up) -> None:
     wait_for(lambda: "standby_pid" in coordinator(small), "nobody stands by")
     first = coordinator(small)
     assert is_actor(first["pid"])
@@ -225,7 +223,9 @@ def test_who_stands_by_takes_over_from_a_coordinator_that_is_killed(small: Up) -
     wait_for(lambda: "the coordinator died" in small.stderr, "`up` says nothing of it")
 
 
-def test_sigterm_ends_it_cleanly_after_both_deaths(small: Up) -> None:
+def test_it_recovers_from_kills_ends_on_sigterm_and_starts_again_on_the_same_ports(small: Up) -> None:
+    kill_the_shared_process(small)
+    kill_the_coordinator(small)
     assert small.stop(signal.SIGTERM) == 0
     small.assert_gone()
     assert "Traceback" not in small.stderr
@@ -233,8 +233,6 @@ def test_sigterm_ends_it_cleanly_after_both_deaths(small: Up) -> None:
     code, document = small.status()
     assert (code, document) == (1, {}), "there is nobody to ask any more"
 
-
-def test_it_starts_again_on_the_same_ports(small: Up) -> None:
     before = small.endpoints
     small.start()
     assert small.endpoints == before

@@ -21,12 +21,13 @@ from actors.admin_client import open_admin
 from bench import viewers
 from cluster import connect
 from cluster.config import load_config
-from cluster.readings import CityGenerator, open_readings
+from cluster.readings import open_readings
 from tests.live.map_oracle import RECORDER, MapOracle
+from tests.support.outside import MADRID_2017, needs_madrid
 from tests.support.processes import PATIENT, Up, eventually, lives, tree
 from tests.support.waiting import deadline
 from tests.support.web.browser import CHROMIUM, chromium, opened
-from tests.support.web.demo import MADRID, staying_demo
+from tests.support.web.demo import staying_demo
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")]
 
@@ -38,7 +39,7 @@ ANSWERED = """() => {
 NOTE_FIRST_PICTURE = """new MutationObserver(() => {
   if (document.querySelector(".pin .disc")) window.firstPictureMs ??= performance.now();
 }).observe(document, { subtree: true, childList: true })"""
-ROOF = {"station": "roof"} | ({"lat": 40.4, "lon": -3.7} if MADRID.is_dir() else {"lat": 41.4, "lon": 2.3})
+ROOF = {"station": "roof", "lat": 40.4, "lon": -3.7}
 SLOW_PHONE = {"offline": False, "latency": 150, "downloadThroughput": 200_000, "uploadThroughput": 94_000}
 
 
@@ -108,9 +109,10 @@ async def scale_and_kill(up):
     return killed_s
 
 
+@needs_madrid
 def test_each_value_on_the_map_is_the_oracles_while_questions_change_and_matchers_come_die_and_go(up):
     oracle, rng = MapOracle(), random.Random(2017)
-    readings = open_readings(MADRID) if MADRID.is_dir() else CityGenerator()
+    readings = open_readings(MADRID_2017)
     hours = (list(hour) for _, hour in itertools.groupby(readings, lambda one: one["time"]))
     done = asyncio.Event()
 

@@ -80,6 +80,7 @@ def write_customers(directory, **customers):
     path.rename(directory / "users.yaml")
 
 
+@pytest.mark.full
 def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
     async def run():
         write_customers(tmp_path, bolt=("bolt", "a"))
@@ -114,6 +115,7 @@ def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
     asyncio.run(run())
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("change", ["removed", "replaced", "replaced while the server is down"])
 def test_the_subscriptions_of_a_user_end_with_the_user(tmp_path, change):
     async def run():

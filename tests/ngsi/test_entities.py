@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from actors.web.console.publications import SeenPublication
 from cluster.client import connect
 from cluster.config.ngsi import SERVER_CLIENT_ID
@@ -173,6 +175,7 @@ def test_the_output_and_the_console_hide_the_servers_records_too():
         assert [SeenPublication(one, SERVER_CLIENT_ID).reaches(parse(text).attributes) for one in records] == expected
 
 
+@pytest.mark.full
 @scenario
 async def test_a_second_server_takes_over_with_all_entities(api, hook, broker):
     await api.upsert("kept", n=0, huge=2**70)
@@ -193,6 +196,7 @@ async def test_a_second_server_takes_over_with_all_entities(api, hook, broker):
         assert "taken over" in str(api.maintenance.exception())
 
 
+@pytest.mark.full
 @scenario
 async def test_an_entity_is_deleted_when_it_expires(api, hook, broker):
     await api.upsert("later", dateExpires="2999-01-01")

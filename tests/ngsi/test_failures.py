@@ -16,6 +16,7 @@ from tests.support.waiting import PATIENCE_S
 from tests.support.web.ngsi import endpoint, ngsi_api
 
 
+@pytest.mark.full
 def test_the_server_outlives_a_restart_of_its_cluster_but_not_a_reset(tmp_path):
     async def run():
         async with contextlib.AsyncExitStack() as stack, endpoint() as hook:
@@ -59,6 +60,7 @@ def test_updates_and_notifications_continue_while_connection_points_are_replaced
     asyncio.run(run())
 
 
+@pytest.mark.full
 def test_a_server_that_was_cut_off_does_not_displace_its_successor(tmp_path, monkeypatch):
     async def run():
         async with edge_broker(tmp_path) as broker, ngsi_api(broker.config) as first:
@@ -86,6 +88,7 @@ def test_a_server_that_was_cut_off_does_not_displace_its_successor(tmp_path, mon
     asyncio.run(run())
 
 
+@pytest.mark.full
 def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
     async def run():
         sections = {"durable": {"queue_messages": 300}, "output": {"path": "output"}}

@@ -5,6 +5,8 @@ import json
 import re
 import shlex
 
+import pytest
+
 from tests.support.manual import blocks, marked
 from tests.support.web.ngsi import endpoint, eventually, ngsi_api, scenario
 
@@ -40,6 +42,7 @@ async def test_a_notification_has_the_whole_entity_and_the_headers(api, hook, br
     assert {name: received.headers[name] for name in expected} == expected
 
 
+@pytest.mark.full
 @scenario
 async def test_close_updates_are_all_notified_in_order_despite_dead_endpoints(api, hook, broker):
     async with endpoint() as hanging, endpoint() as failing:

@@ -89,6 +89,7 @@ def lengths_of(pieces: list[bytes]) -> bytes:
     return packed("I", [len(piece) for piece in pieces])
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("seed", range(8))
 def test_an_answer_is_what_the_model_says(seed: int) -> None:
     rng = random.Random(seed)
@@ -204,6 +205,7 @@ class Bench:
         return sent
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("output_all", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_matcher_answers_as_the_model_does(seed: int, output_all: bool) -> None:

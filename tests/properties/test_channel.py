@@ -14,6 +14,7 @@ from tests.properties.channel_support import Network, bodies
 HEADER = struct.Struct("<BQ")
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("seed", range(60))
 def test_each_message_once_and_in_order_over_a_bad_network(seed: int) -> None:
     rng = random.Random(seed)

@@ -110,6 +110,7 @@ def expect_frame_or_codec_error(decode: Any, body: bytes) -> bool:
     return True
 
 
+@pytest.mark.full
 def test_damaged_bytes_raise_the_codecs_error_and_nothing_else() -> None:
     rng = random.Random(2)
     refused = 0

@@ -52,6 +52,7 @@ def with_names(node, rng, context):
     return kind(*fields), node if all(map(is_set, fields)) else UNKNOWN
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_template_matches_what_its_values_written_out_do_in_filters_and_in_rules(seed):
     rng = random.Random(seed)
@@ -73,6 +74,7 @@ def test_a_template_matches_what_its_values_written_out_do_in_filters_and_in_rul
             assert evaluate(wide, reading) or not expected
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize(
     "around", ["{}", "not {}", "({}) is not true", "not (not {}) is not true", "(not {}) is not true"]
 )

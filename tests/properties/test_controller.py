@@ -252,6 +252,7 @@ def test_limits_missing_signals_and_one_step_at_a_time(seed: int) -> None:
             controller = made(msgspec.json.decode(msgspec.json.encode(controller.memory()), type=Memory))
 
 
+@pytest.mark.full
 def test_the_runs_above_do_scale_both_ways() -> None:
     """Guard against a vacuous pass: an autoscaler that never scales would satisfy the other tests."""
     grown = shrunk = 0
@@ -276,6 +277,7 @@ def test_the_runs_above_do_scale_both_ways() -> None:
 STEADY = {"type": "utilization", "target": 0.6, "min": 0.4, "max": 0.8}
 
 
+@pytest.mark.full
 def test_noise_about_a_steady_load_changes_nothing() -> None:
     """A day of noisy load inside the tolerance band causes no change. Outside it, there is one, never reversed."""
     random = Random(7)

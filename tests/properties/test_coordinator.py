@@ -451,6 +451,7 @@ class World:
             assert epochs == sorted(set(epochs)), "a number is used once"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("first", [0, 10, 20, *map(slow, range(30, 100, 10))])
 def test_whatever_happens_it_comes_to_rest_with_one_view(first: int) -> None:
     for seed in range(first, first + 10):

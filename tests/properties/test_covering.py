@@ -36,6 +36,7 @@ def test_a_wider_filter_covers_a_narrower_one_and_not_the_reverse(wide, narrow):
     assert wide.startswith("no2 < 50") or not covers(parse(narrow).normal_form, parse(wide).normal_form)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(1, 20))
 def test_no_reading_matches_only_the_covered_filter(seed):
     rng, found, covered = random.Random(seed), filters(seed, 90, 2), 0

@@ -348,6 +348,7 @@ class Program:
         assert session.acknowledge(above), f"one of {above} was never sent"
 
 
+@pytest.mark.full(after=20)
 @pytest.mark.parametrize("seed", range(200))
 def test_random_operations_and_crashes(seed: int) -> None:
     rng = random.Random(seed)

@@ -123,6 +123,7 @@ def test_what_is_on_disk_for_both_is_not_owed_twice_after_a_crash() -> None:
     assert [(n, numbers) for _, n, numbers, _ in taken(home)] == [(n, (one,)) for one in (READ, OLD) for n in (1, 2, 3)]
 
 
+@pytest.mark.full(after=20)
 @pytest.mark.parametrize("seed", range(150))
 def test_each_subscription_gets_its_own_once_and_in_order(seed: int) -> None:
     rng = random.Random(seed)

@@ -37,16 +37,19 @@ from tests.properties.durable_world_support import World
 SEEDS = 40
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", [*range(16), 52, 102, 315, 10693])
 def test_a_random_history(seed: int) -> None:
     World(seed).run()
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(5))
 def test_a_random_history_with_shared_ports(seed: int) -> None:
     World(seed, shared=True).run()
 
 
+@pytest.mark.full
 def test_the_histories_have_what_they_are_about() -> None:
     crashes: Counter[str] = Counter()
     doubles = given = crashed_giving = moved = aged = 0
@@ -90,6 +93,7 @@ def test_a_queue_out_of_order_is_noticed() -> None:
         assert caught()
 
 
+@pytest.mark.full
 def test_promising_what_is_not_on_disk_is_noticed() -> None:
     def at_once(self: RunTokens, tokens: object) -> None:
         """Inject a bug: do not hold tokens until the data is stored."""
@@ -109,6 +113,7 @@ def test_sequences_that_are_not_restored_are_noticed() -> None:
         assert caught()
 
 
+@pytest.mark.full
 def test_what_both_homes_have_taken_is_noticed() -> None:
     take_over = DurableSession.take_over
 
@@ -124,6 +129,7 @@ def test_marks_that_end_too_early_are_noticed() -> None:
         assert caught(21)
 
 
+@pytest.mark.full
 def test_a_missing_flag_is_noticed() -> None:
     with patch.object(DeliveryProgress, "_batch", lambda _, entries: NotifyBatch(entries, [False] * len(entries))):
         assert caught()

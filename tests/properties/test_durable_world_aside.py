@@ -97,10 +97,12 @@ def played(seed: int) -> Doubtful:
     return world
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", seeds(12, SEEDS))
 def test_a_random_history(seed: int) -> None:
     played(seed)
 
 
+@pytest.mark.full
 def test_the_histories_have_what_they_are_about() -> None:
     assert sum(one.asides for seed in range(8) for one in played(seed).subscribers) > 20  # type: ignore[attr-defined]

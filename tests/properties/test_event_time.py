@@ -76,6 +76,7 @@ def any_clock(rng, stream):
     return stream
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("rule", RULES)
 def test_a_device_with_any_clock_changes_no_other_key(rule):
     for seed in SEEDS:
@@ -86,6 +87,7 @@ def test_a_device_with_any_clock_changes_no_other_key(rule):
         assert results(rule, stream + any_clock(rng, device(rng, "B")), late_s) == alone, seed
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("rule", RULES)
 def test_a_restart_changes_nothing_whatever_the_clock_does(rule, monkeypatch):
     monkeypatch.setattr(records, "SMALL_ROW_BYTES", 40)
@@ -113,6 +115,7 @@ def test_the_spelling_of_times_changes_nothing(rule):
         assert results(rule, respelt, late_s) == results(rule, stream, late_s), seed
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("rule", RULES)
 def test_a_backfill_within_late_gives_the_results_of_the_ordered_stream(rule):
     for seed in SEEDS:
@@ -124,6 +127,7 @@ def test_a_backfill_within_late_gives_the_results_of_the_ordered_stream(rule):
         assert results(rule, backfilled, LATE_S) == results(rule, stream, LATE_S), seed
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("rule", WAITING)
 def test_any_delays_within_late_give_the_results_of_the_ordered_stream(rule):
     for seed in SEEDS:

@@ -6,6 +6,8 @@ import itertools
 import json
 import random
 
+import pytest
+
 from cluster.errors import FilterError
 from cluster.language import evaluate as evaluating
 from cluster.language.denormalise import tree_of_normal
@@ -32,6 +34,7 @@ def cases(seed: int, count: int, levels: int = 4) -> list[tuple[Tree, dict[str, 
     return [(random_tree(rng, rng.randint(0, levels)), random_attributes(rng)) for _ in range(count)]
 
 
+@pytest.mark.full
 def test_every_node_is_what_the_evaluator_says_and_where_its_text_is() -> None:
     for tree, attributes in cases(1, 1500):
         whole = text_of(tree)
@@ -70,6 +73,7 @@ def again(node: Explanation, leaves: dict[int, bool | None]) -> bool | None:
     return True if True in values else None if None in values else False
 
 
+@pytest.mark.full
 def test_what_is_to_change_is_the_least_that_makes_it_match() -> None:
     compared = 0
     for tree, attributes in cases(3, 3000, levels=3):
@@ -105,6 +109,7 @@ def test_json_and_text_say_the_same() -> None:
         assert len(lines) == len(nodes_of(found)) + (0 if found.value is True else 1 + len(found.to_change()))
 
 
+@pytest.mark.full
 def test_the_tree_of_a_normal_form_is_true_where_the_form_holds() -> None:
     compared = 0
     rng = random.Random(5)

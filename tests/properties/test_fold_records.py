@@ -25,6 +25,7 @@ MORE = (
 )
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("rule", [*RULES.values(), *MORE])
 def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(records, "SMALL_ROW_BYTES", 60)

@@ -39,6 +39,7 @@ def test_a_filter_means_the_same_as_a_condition(seed: int) -> None:
 # Conditions ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full(after=20)
 @pytest.mark.parametrize("seed", range(200))
 def test_conditions(seed: int) -> None:
     rng = random.Random(seed)
@@ -52,6 +53,7 @@ def test_conditions(seed: int) -> None:
     assert [(one.at_us / SECOND, one.what) for one in told] == expected
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("function", ["mean", "sum", "min", "max", "count"])
 def test_windows_lose_values_by_the_clock(function: str) -> None:
     """At each second, a windowed condition is true exactly if it holds for the readings then in the window."""
@@ -106,6 +108,7 @@ def test_silence(seed: int) -> None:
 # The first k --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full(after=20)
 @pytest.mark.parametrize("seed", range(150))
 def test_the_first_k(seed: int) -> None:
     rng = random.Random(seed)

@@ -38,6 +38,7 @@ def check_moves(before, after):
     assert all(before.holds(source, group) for group, source, _ in moves)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", seeds(4, 12))
 def test_any_history_reaches_an_even_grid_of_like_copies(seed):
     rng = random.Random(seed)

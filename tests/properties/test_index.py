@@ -21,6 +21,7 @@ def random_form(rng: random.Random) -> NormalForm:
     return tuple(random_conjunction(rng) for _ in range(rng.choice([1, 1, 1, 1, 2, 3, 12])))
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", range(8))
 def test_index_equals_scan_under_changes(seed: int) -> None:
     rng = random.Random(seed)

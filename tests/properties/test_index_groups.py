@@ -86,6 +86,7 @@ def assert_same(index: Index, other: Engine, batch: DecodedBatch) -> int:
     return len(found)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", seeds(3, 6))
 def test_groups_equal_the_oracle_under_changes(seed: int) -> None:
     rng = random.Random(f"groups {seed}")
@@ -117,6 +118,7 @@ def brute_force(index: Index, forms: list[NormalForm], clients: int) -> NumpySca
     return scan
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("width", "fewest", "most"), [(0.03, 1, 1000), (0.8, 20_000, 10**9)])
 def test_few_and_many_hits_of_a_large_index(width: float, fewest: int, most: int) -> None:
     """Cover both code paths: sparse hits are marked individually, dense hits in bulk."""
@@ -145,6 +147,7 @@ def test_few_and_many_hits_of_a_large_index(width: float, fewest: int, most: int
     check_index(index)
 
 
+@pytest.mark.full
 def test_whole_blocks_of_trees_of_several_levels() -> None:
     """With threshold filters, a publication matches whole tree nodes, parts of nodes, or nothing."""
     rng = random.Random("groups whole")

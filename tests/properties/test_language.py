@@ -20,6 +20,7 @@ from tests.support.rules.filters import filters, near_values, random_attributes,
 from tests.support.selection import seeds
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_text_and_json_give_the_tree_back(seed: int) -> None:
     for each in filters(seed, 500, 4):
@@ -33,6 +34,7 @@ def test_text_and_json_give_the_tree_back(seed: int) -> None:
         assert repr(Filter.from_json(json.loads(json_text)).tree) == repr(each.tree), each.text
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(6))
 def test_the_normal_form_equals_the_oracle(seed: int) -> None:
     rng = random.Random(seed)
@@ -46,6 +48,7 @@ def test_the_normal_form_equals_the_oracle(seed: int) -> None:
     assert matched > 1000
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(1, 2))
 def test_what_is_refused_as_never_true_never_is(seed: int) -> None:
     rng = random.Random(seed)
@@ -108,6 +111,7 @@ def test_the_normal_form_survives_encoding_and_damage_is_refused() -> None:
             normal_matches(again, random_attributes(rng))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(2))
 def test_damaged_text_is_refused_by_filter_error_only(seed: int) -> None:
     rng = random.Random(seed)

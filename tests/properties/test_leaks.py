@@ -37,11 +37,13 @@ def widened(text):
     return "true" if text in BOLT_RECEIVES else text
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=slow) for seed in range(1, 6))])
 def test_nothing_leaks(tmp_path, seed):
     asyncio.run(run(tmp_path, seed, quick=not seed))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name == QUICK else slow) for name in MUTANTS])
 def test_a_leak_is_found(tmp_path, monkeypatch, name):
     for change in MUTANTS[name]:

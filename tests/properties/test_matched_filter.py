@@ -28,6 +28,7 @@ def agree(filter: Filter, batch: pa.RecordBatch, all_attributes: list[Attributes
         assert matched is filter.matches(attributes), f"{filter} on {attributes}"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(2, 6))
 def test_equal_to_the_oracle(seed: int) -> None:
     rng = random.Random(f"rows-{seed}")

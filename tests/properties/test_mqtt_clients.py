@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import random
 
+import pytest
+
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
     AuthPacket,
@@ -119,6 +121,7 @@ async def converse(rng: random.Random, port: int) -> None:
     writer.transport.abort()
 
 
+@pytest.mark.full
 def test_others_are_served() -> None:
     async def go() -> None:
         troubles: list[object] = []

@@ -36,6 +36,7 @@ def new_reader(version: int, *, to_server: bool, login: bool = True) -> PacketRe
     return reader
 
 
+@pytest.mark.full(after=20)
 @pytest.mark.parametrize(("name", "version", "to_server"), CASES)
 def test_packets_come_back_as_they_were(name: str, version: int, to_server: bool) -> None:
     rng = random.Random(f"{name} {version}")
@@ -69,6 +70,7 @@ def stream(rng: random.Random, version: int, count: int) -> tuple[list[Packet], 
     return drawn, b"".join(encode(packet, version) for packet in drawn)
 
 
+@pytest.mark.full
 def test_any_slicing_of_a_stream_gives_the_same_packets() -> None:
     rng = random.Random(5)
     for round_ in range(150):
@@ -85,6 +87,7 @@ def test_any_slicing_of_a_stream_gives_the_same_packets() -> None:
         assert reader.pending == 0
 
 
+@pytest.mark.full
 def test_damaged_streams_end_in_a_broken_stream_and_raise_nothing() -> None:
     rng = random.Random(6)
     broken = 0

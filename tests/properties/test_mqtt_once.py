@@ -44,6 +44,7 @@ def converse(seed, kinds):
 CRASHES = ["crash"] * 3 + ["cut"] * 4
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize("kinds", [["scale"] * 2 + ["cut"] * 8, CRASHES], ids=["scaling", "crashes"])
 def test_each_message_comes_once(seed, kinds):
@@ -62,6 +63,7 @@ MUTANTS = {
 }
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_a_broken_protocol_is_noticed(mutant, monkeypatch):
     def try_seeds():

@@ -48,6 +48,7 @@ def total(models: list[Model], reason: str) -> int:
     return sum(len(model.dropped[reason]) for model in models)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("block", range(4))
 def test_any_policies(block: int) -> None:
     models = []
@@ -64,6 +65,7 @@ PAGES = (64, MASK_PAGE, 2 * MASK_PAGE)
 """The capacities of the subscription mask as it grows."""
 
 
+@pytest.mark.full(after=15)
 @pytest.mark.parametrize("seed", range(60))
 def test_any_numbers(seed: int) -> None:
     """Use subscription numbers around the mask's capacity. The `block` policy needs no mask."""
@@ -75,6 +77,7 @@ def test_any_numbers(seed: int) -> None:
     play(seed, policies, closing=True, steps=60)
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", range(15))
 def test_block_loses_nothing(seed: int) -> None:
     model = play(seed, {0: Policy("block"), 5: Policy("block")})
@@ -85,6 +88,7 @@ def test_block_loses_nothing(seed: int) -> None:
 LOSSY = [Policy("drop_oldest"), Policy("drop_newest"), Policy("latest_per_key", "key"), Policy("latest_per_key", "two")]
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("seed", range(40))
 def test_without_block_the_limits_hold_and_nobody_is_held_up(seed: int) -> None:
     rng = random.Random(seed)

@@ -71,6 +71,7 @@ def test_the_trace_does_everything() -> None:
     assert len({path.split("/")[0] for path in paths}) == 2, "midnight is not met"
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("quick_segments")
 @pytest.mark.parametrize("step", [17, slow(1)])
 def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: int) -> None:
@@ -84,6 +85,7 @@ def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: in
         assert all(marks[publisher, 2**64 - 1] >= sequence for publisher, sequence in rows)
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("quick_segments")
 @pytest.mark.parametrize("step", [17, slow(1)])
 def test_a_machine_that_dies_at_any_operation_keeps_what_was_stored(step: int) -> None:
@@ -173,6 +175,7 @@ def served(disk: Disk) -> list[tuple[str, int]]:
     return rows
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["date=", "manifest-"])
 @pytest.mark.parametrize("flips", [25, slow(500)])
 def test_each_flipped_bit_is_detected_and_never_served(kind: str, flips: int) -> None:
@@ -190,6 +193,7 @@ def test_each_flipped_bit_is_detected_and_never_served(kind: str, flips: int) ->
         assert not set(served(twin)) - set(written)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("cuts", [40, slow(200)])
 def test_each_truncation_and_each_missing_file_is_detected(cuts: int) -> None:
     disk, written = sealed(9)
@@ -207,6 +211,7 @@ def test_each_truncation_and_each_missing_file_is_detected(cuts: int) -> None:
         assert any(one.problem for one in verify(twin).findings), path
 
 
+@pytest.mark.full
 def test_damage_in_a_write_ahead_file_costs_a_record_and_is_kept_and_told() -> None:
     disk, written = sealed(11, seals=1)
     (path,) = [path for path in disk.files if "/wal-" in path]

@@ -45,6 +45,7 @@ class Follower:
                 self.sequences += plain["sequence"]
 
 
+@pytest.mark.full
 def test_a_writer_that_is_killed_while_it_writes(tmp_path: Path) -> None:
     rng = random.Random(21)
     place = tmp_path / "output"
@@ -101,6 +102,7 @@ def killed_process(directory: Path, incarnation: int, while_it_runs: Callable[[]
     return stored
 
 
+@pytest.mark.full
 def test_what_a_killed_cluster_has_left_is_sealed_by_who_reads_and_not_before(tmp_path: Path) -> None:
     place = tmp_path / "output"
     looked: list[Adopted] = []
@@ -119,6 +121,7 @@ def test_what_a_killed_cluster_has_left_is_sealed_by_who_reads_and_not_before(tm
     assert verify(LocalDisk(place)).findings == []
 
 
+@pytest.mark.full
 def test_what_exit_points_that_were_killed_have_left_is_sealed_when_the_cluster_ends(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -134,6 +137,7 @@ def test_what_exit_points_that_were_killed_have_left_is_sealed_when_the_cluster_
         join_output(Config(output=OutputSettings(path="/dev/null/output")))
 
 
+@pytest.mark.full
 def test_rows_that_cannot_be_sealed_are_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = tmp_path / "output"
     killed_process(tmp_path, 1)

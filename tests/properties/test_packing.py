@@ -46,6 +46,7 @@ def damaged(rng: random.Random, encoded: bytes) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_damaged_forms_are_refused_where_python_refuses_them(seed: int) -> None:
     rng = random.Random(f"damage {seed}")
@@ -180,6 +181,7 @@ AT_THE_LIMITS: list[tuple[NormalForm, NormalForm]] = [
 ]
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("case", range(len(AT_THE_LIMITS)))
 def test_what_no_block_holds_is_refused_and_nothing_is_changed(case: int) -> None:
     largest, larger = AT_THE_LIMITS[case]
@@ -227,6 +229,7 @@ def read_at_the_end_of_a_page(seed: int) -> None:
     assert read > 50
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(2))
 def test_nothing_is_read_beyond_the_end(seed: int) -> None:
     reader = multiprocessing.get_context("spawn").Process(target=read_at_the_end_of_a_page, args=(seed,))

@@ -59,6 +59,7 @@ def test_a_polygon_covers_the_same_points_as_in_shapely(seed):
         assert filter.explain(attributes).value is inside
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_agrees_with_the_evaluator(seed):
     rng = random.Random(seed)

@@ -45,6 +45,7 @@ def answer(store: ValidPublications, text: str, now_ms: int, after: Key | None, 
     return piece
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("seed", range(20))
 def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
     rng = random.Random(seed)

@@ -77,6 +77,7 @@ def add(store, key, attributes):
     assert store.add(key, Kept(0, None, None, True, msgpack.packb(attributes))) is None
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_an_indexed_search_equals_a_scan(seed, monkeypatch):
     rng = random.Random(seed)

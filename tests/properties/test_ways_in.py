@@ -12,6 +12,8 @@ from collections import defaultdict
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
+
 from actors.web.output import attributes_in
 from bench.common.servers import PostgresServer
 from cluster.output.reader import open_log
@@ -106,6 +108,7 @@ def check_seed(folder, store_url, seed, count):
     return arrived
 
 
+@pytest.mark.full
 def test_every_way_in_gives_the_same_alarms_and_rows(tmp_path, store_url):
     arrived = check_seed(tmp_path, store_url, 0, 30)
     for way in ("edge-backlog", "link-backlog"):

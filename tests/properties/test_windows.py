@@ -69,6 +69,7 @@ def test_first_last_and_increase_in_time_windows(seed) -> None:
     assert [one.values for one in periodic] == [aggregates(values, before(end - within), before(end)) for end in ends]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_a_summarised_window_is_exact_for_a_length_at_most_one_hundredth_longer(seed) -> None:
     rng = random.Random(seed)

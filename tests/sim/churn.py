@@ -33,7 +33,7 @@ from cluster.mqtt.reader import PacketReader
 from cluster.testing.users import local_users
 from cluster.users import document
 from cluster.users.secrets import stored_secret
-from tests.sim.combined.network import Network, SimulatedLoop
+from tests.sim.combined.network import DatedLoop, Network
 from tests.sim.combined.roles import PASSWORD
 
 SETTINGS = {
@@ -298,7 +298,7 @@ def run(rounds, seed=0):
         churn = Churn(seed)
         return churn, await churn.play(rounds)
 
-    with asyncio.Runner(loop_factory=SimulatedLoop) as runner, contextlib.ExitStack() as stack:
+    with asyncio.Runner(loop_factory=DatedLoop) as runner, contextlib.ExitStack() as stack:
         now_s = runner.get_loop().time_of_day
         stack.enter_context(patch("time.time", now_s))
         stack.enter_context(patch("time.time_ns", lambda: int(now_s() * 1e9)))

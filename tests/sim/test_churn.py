@@ -5,6 +5,7 @@ import pytest
 from tests.sim.churn import VISITS, run
 
 
+@pytest.mark.full
 def test_closed_connections_and_ended_sessions_are_freed_without_a_garbage_collection():
     outcome = run(rounds=1)
     assert outcome.received["mqtt"] > 100

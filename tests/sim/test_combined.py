@@ -34,6 +34,7 @@ def test_a_seed_is_the_same_run_each_time():
     assert first.deliveries
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_mutant_is_found(name):
     first, invariant = KNOWN[name]

@@ -8,6 +8,7 @@ from tests.sim.edge.scenario import play
 QUICK_MUTANTS = ("raw-payload-leaks", "deleted-when-sent")
 
 
+@pytest.mark.full(after=4)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_gateway_delivers_each_wanted_reading_once_and_nothing_private(seed):
     outcome = play(seed)
@@ -15,6 +16,7 @@ def test_a_gateway_delivers_each_wanted_reading_once_and_nothing_private(seed):
     assert outcome.deliveries
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "name", [name if name in QUICK_MUTANTS else pytest.param(name, marks=pytest.mark.slow) for name in MUTANTS]
 )

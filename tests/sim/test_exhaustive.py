@@ -30,6 +30,7 @@ def search_for(mutant):
 first_search_for = cache(search_for)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("scope", SCOPES)
 @pytest.mark.parametrize("executions", [10, slow(100)])
 def test_nothing_is_wrong(scope: str, executions: int) -> None:
@@ -38,6 +39,7 @@ def test_nothing_is_wrong(scope: str, executions: int) -> None:
     assert outcome.executions >= executions or outcome.complete
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("mutant", [name if limit <= 1_000 else slow(name) for name, (_, limit) in CATCHES.items()])
 def test_a_mistake_is_found(mutant: str) -> None:
     outcome = first_search_for(mutant)
@@ -45,6 +47,7 @@ def test_a_mistake_is_found(mutant: str) -> None:
     assert outcome.schedule, "no schedule is told"
 
 
+@pytest.mark.full
 def test_a_schedule_is_readable_and_the_same_again() -> None:
     first, second = (search("copy-ends-at-the-first-mark") for search in (first_search_for, search_for))
     assert first.schedule == second.schedule

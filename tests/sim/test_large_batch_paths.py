@@ -9,6 +9,7 @@ from tests.sim.run import play
 SEEDS = 3
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("scenario", ["crash", "exit_points", "moves_crash", "output_all", "users_crash", "failover"])
 def test_no_promise_is_broken(scenario, monkeypatch):
     monkeypatch.setattr(small_join, "NOTIFICATIONS_MAX", 0)

@@ -15,6 +15,7 @@ def test_a_ring_delivers_each_reading_once_and_no_interest_remains(seed):
     assert counts["link crashes"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["counts-for-links", *map(slow, list(MUTANTS)[1:])])
 def test_the_mutant_is_caught(name):
     with MUTANTS[name](), pytest.raises(Violation):

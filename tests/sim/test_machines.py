@@ -21,6 +21,7 @@ def test_a_lost_machine_loses_nothing(seed):
     assert outcome.deliveries
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_mutant_is_found(name):
     first, failure = KNOWN[name]

@@ -136,6 +136,7 @@ def cases():
     ]
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("name", cases())
 def test_the_mutant_is_caught(name: str) -> None:
     mutant = MUTANTS[name]

@@ -11,6 +11,7 @@ def test_a_late_subscriber_gets_what_an_early_one_got(seed):
     run(seed)
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("schedule", [*SCHEDULES.values(), interrupted_at_the_start])
 def test_rare_schedules(schedule, seed):
@@ -24,6 +25,7 @@ def test_mutants_are_caught(mutant):
             run(seed, mutant, SCHEDULES.get(mutant))
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "rule",
     [

@@ -78,6 +78,7 @@ def test_a_run_is_worth_something() -> None:
     assert sum(outcome.view_changes for outcome in outcomes) > 20
 
 
+@pytest.mark.full
 def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
     count = 3
     command = [sys.executable, "-m", "tests.sim", "--seeds", str(count), "--hashes"]
@@ -89,6 +90,7 @@ def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
         assert done.stdout.splitlines()[:count] == expected
 
 
+@pytest.mark.full
 def test_a_failing_seed_prints_its_trace_and_how_to_replay_it() -> None:
     seed = str(first_catch("rejections-untold", 20))
     command = [sys.executable, "-m", "tests.sim", "--seeds", "1", "--replay", seed, "--mutant", "rejections-untold"]

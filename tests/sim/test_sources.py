@@ -24,11 +24,13 @@ RARE = ("narrower-before-wider", "lost-source-forgotten")
 """Few seeds catch these, so the search is long whenever a change of the code changes the schedules."""
 
 
+@pytest.mark.full(after=10)
 @pytest.mark.parametrize("seed", range(4 * len(FAULTS)))
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.sources --replay {seed}"
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", [slow(name) if name in RARE else name for name in MUTANTS])
 def test_the_mutant_is_found(name):
     first, invariant = KNOWN[name]

@@ -1,4 +1,4 @@
-"""Provides one shared Spark session and a shared log, and marks the tests that use Spark."""
+"""Provides one shared Spark session and a shared log."""
 
 from __future__ import annotations
 
@@ -31,12 +31,6 @@ SHARED = {
     "spark.sql.ui.explainMode": "simple",
 }
 """Settings that make the shared session faster. The query that `kills.py` kills runs without them."""
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if "tests/spark/" in item.nodeid:
-            item.add_marker(pytest.mark.spark)
 
 
 @pytest.fixture(scope="session")

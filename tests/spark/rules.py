@@ -31,6 +31,7 @@ from cluster.spark import read, session
 from cluster.spark.jobs import exceedances, topk
 from cluster.spark.jobs.readings import COLUMNS, readings
 from tests.support.brokers.shells import PATIENT, Sockets
+from tests.support.waiting import deadline
 
 DAY_S = 86_400
 LAST = "end of the replay"
@@ -89,7 +90,7 @@ async def collect(subscription, *, is_divided):
 
 async def spread(cluster):
     """Wait until the conditions run at all connection points, and have published their results."""
-    async with asyncio.timeout(120):
+    async with deadline():
         while True:
             parts = [role.machine.parts for peer, role in cluster.roles.items() if peer.layer == CONNECTION_POINT]
             sessions = [one for own in parts for one in own.table.sessions.values() if one.is_condition]
@@ -107,7 +108,7 @@ async def disturb(cluster, step, divided):
         return
     peer = min(peer for peer in cluster.roles if peer.layer == step)
     await cluster.die(peer)
-    async with asyncio.timeout(60):
+    async with deadline():
         while peer not in cluster.roles:
             await asyncio.sleep(0.01)
 
@@ -156,7 +157,7 @@ async def replay(source, days, limit, folder, divided=False):
             await spread(cluster)  # otherwise the sentinel's results could overtake those of other parts
             last = {"station": LAST, "quantity": "no2", "no2": 2 * limit, "value": 2 * limit}
             await city.publish_many({**last, "time": midnight + later * DAY_S} for later in (3, 6))
-            async with asyncio.timeout(120):
+            async with deadline():
                 told = {name: await task for name, task in collecting.items()}
     finally:
         await cluster.close()

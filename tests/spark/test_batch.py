@@ -18,6 +18,7 @@ from tests.support.output.rows import append, compact, make_row, readings
 WRITTEN = [*readings(0, 400), *readings(400, 100), *readings(500, 300)]
 
 
+@pytest.mark.quick
 def test_spark_reads_what_was_written(spark: SparkSession, two_days: Path) -> None:
     frame = ours(spark, two_days)
     rows = collected(frame)

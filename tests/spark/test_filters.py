@@ -20,7 +20,7 @@ from cluster.spark import read
 from cluster.spark.filters import filter_column, truth
 from tests.support.output.rows import append, make_row
 from tests.support.rules.filters import NUMBERS, filters, near_values, random_attributes
-from tests.support.selection import slow
+from tests.support.selection import slow, soak
 
 
 def stored(spark, path, rows):
@@ -42,7 +42,7 @@ def check(spark, path, trees, drawn):
             assert one is (True if true else False if false else None), f"{tree} on {attributes}"
 
 
-@pytest.mark.parametrize(("seed", "count"), [(0, 10), slow(3, 150), slow(1, 50), slow(2, 30)])
+@pytest.mark.parametrize(("seed", "count"), [(0, 10), soak(3, 150), slow(1, 50), slow(2, 30)])
 def test_random_filters(spark: SparkSession, tmp_path: Path, seed: int, count: int) -> None:
     rng, chosen = random.Random(seed), filters(seed, count, levels=seed % 3)
     drawn = [near_values(one.normal_form, rng) for one in chosen for _ in range(4)]

@@ -14,7 +14,7 @@ from cluster.config.pipeline import PipelineSettings, TableSettings
 from cluster.output.reader import open_log
 from cluster.readings.madrid import QUANTITIES, MadridYear
 from cluster.spark.pipeline.rounds import Pipeline
-from tests.support.inputs.madrid import REAL
+from tests.support.outside import MADRID_2017, needs_madrid
 
 HOURS = ", ".join(f"CASE WHEN V{hour:02} = 'V' THEN H{hour:02}::DOUBLE END" for hour in range(1, 25))
 DAYS = f"""
@@ -29,7 +29,7 @@ DAYS = f"""
 
 
 async def publish(folder):
-    readings = iter(MadridYear(REAL))
+    readings = iter(MadridYear(MADRID_2017))
     output = {"path": "output", "all": True}
     async with command_process("edge", str(folder), output=output) as (_, url), connect(url) as client:
         while some := list(itertools.islice(readings, 5000)):
@@ -49,7 +49,7 @@ def compiling(spark):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not REAL.is_dir(), reason="the city's files are not beside the repository")
+@needs_madrid
 def test_the_daily_aggregates_of_2017_equal_those_of_duckdb(compiling, tmp_path):
     asyncio.run(publish(tmp_path))
     table = TableSettings(key="station_id", every=("1d",), timezone="Europe/Madrid")
@@ -60,7 +60,7 @@ def test_the_daily_aggregates_of_2017_equal_those_of_duckdb(compiling, tmp_path)
     assert (status.error, status.rescued) == ("", 0)
 
     with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
-        days = database.execute(DAYS, [str(REAL / "*_mo17.csv.gz")]).fetchall()
+        days = database.execute(DAYS, [str(MADRID_2017 / "*_mo17.csv.gz")]).fetchall()
         files = DeltaTable(tmp_path / "lake" / "air").file_uris()
         counts = database.execute("SELECT count(*), count(no2) FROM read_parquet(?, union_by_name = true)", [files])
         assert counts.fetchone() == (sum(one[3] for one in days), sum(one[3] for one in days if one[1] == 8))

@@ -34,6 +34,7 @@ from tests.support.metrics.pipeline_dashboard import dashboard_rows
 from tests.support.output.pipeline_oracle import assert_equals_batch_run, eventually
 from tests.support.outside import needs_programs
 from tests.support.processes import children, is_gone
+from tests.support.selection import soak
 from tests.support.waiting import PATIENCE_S, deadline
 
 pytestmark = pytest.mark.slow
@@ -250,10 +251,10 @@ async def kill_everything(folder, server, spark_url, kills):
     )
 
 
-def test_every_table_equals_a_batch_run_after_kills(tmp_path):
+@pytest.mark.parametrize("kills", [int(os.environ.get("KITTIWAKE_PIPELINE_KILLS", 2 * len(AIMS))), soak(100)])
+def test_every_table_equals_a_batch_run_after_kills(tmp_path, kills):
     """KITTIWAKE_PIPELINE_KILLS sets the number of kills, and KITTIWAKE_PIPELINE_SPARK a running Connect server."""
     needs_programs("initdb")
-    kills = int(os.environ.get("KITTIWAKE_PIPELINE_KILLS", "30"))
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(PostgresServer())
         spark_url = os.environ.get("KITTIWAKE_PIPELINE_SPARK") or stack.enter_context(

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from pyspark.sql import DataFrame, SparkSession
 
-from tests.support.selection import slow
+from tests.support.selection import slow, soak
 
 Query = Callable[[DataFrame, str], DataFrame]
 """Builds a query from a DataFrame and the name of its temporary view."""
@@ -62,7 +62,7 @@ def queries(rng: random.Random) -> dict[str, Query]:
     }
 
 
-@pytest.mark.parametrize("seeds", [range(2), slow(range(200))], ids=lambda seeds: str(len(seeds)))
+@pytest.mark.parametrize("seeds", [range(2), slow(range(2, 12)), soak(range(200))], ids=lambda seeds: str(len(seeds)))
 def test_queries_on_one_dataframe_equal_those_on_plain_parquet(
     spark: SparkSession, two_days: Path, seeds: range
 ) -> None:

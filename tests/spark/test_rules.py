@@ -8,29 +8,29 @@ from cluster.folding.keys import key_values
 from cluster.folding.query_parser import parse_query
 from cluster.readings import open_readings
 from tests.spark.rules import DAY_S, compared, prove
-from tests.support.inputs.madrid import REAL
+from tests.support.outside import MADRID_2017, needs_madrid
 from tests.support.rules.replay import SECOND, arrival_of
 
 
-@pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")
+@needs_madrid
 @pytest.mark.slow
 @pytest.mark.parametrize("divided", [pytest.param(False, id="rules"), pytest.param(True, id="divided conditions")])
 def test_top_ten_means_and_exceedances_equal_sparks(spark, tmp_path, divided):
-    found = prove(spark, open_readings(REAL), days=7, limit=50, folder=tmp_path, divided=divided)
+    found = prove(spark, open_readings(MADRID_2017), days=7, limit=50, folder=tmp_path, divided=divided)
     assert {name: one for name, one in found.items() if one.different or one.rule < 50} == {}
 
 
-@pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")
+@needs_madrid
 @pytest.mark.parametrize("days", [pytest.param(3, id="clock changes"), pytest.param(366, marks=pytest.mark.slow)])
 def test_means_by_local_day_equal_sparks(spark, tmp_path, days):
     """Compare the NO2 means of the local days that lie within `days` of a clock change."""
     changes = (1_490_490_000, 1_509_238_800)  # 26 March and 29 October 2017, 01:00 UTC
     if days < 30:
         for name in ("estaciones.csv.gz", "mar_mo17.csv.gz", "oct_mo17.csv.gz"):
-            (tmp_path / name).symlink_to(REAL / name)
+            (tmp_path / name).symlink_to(MADRID_2017 / name)
     readings = [
         (one["time"], one["station"], float(one["no2"]))
-        for one in open_readings(tmp_path if days < 30 else REAL)
+        for one in open_readings(tmp_path if days < 30 else MADRID_2017)
         if "no2" in one and any(abs(one["time"] - change) < days * DAY_S for change in changes)
     ]
     readings.sort()

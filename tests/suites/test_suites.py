@@ -20,6 +20,7 @@ def failures(tests, run):
     return [f"{name}: {failure}" for name, failure in outcomes if failure]
 
 
+@pytest.mark.full
 @needs_folder(SEQUENCES, "a checkout of eclipse-mosquitto/mosquitto")
 def test_mosquittos_packet_sequences():
     tests = list(sequences.read(SEQUENCES))

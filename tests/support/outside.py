@@ -1,4 +1,4 @@
-"""Locates what tests need outside the repository: programs, third-party suites, real readings and released data."""
+"""Locates what tests need outside the repository: programs, third-party suites and real readings."""
 
 from __future__ import annotations
 
@@ -11,16 +11,9 @@ import pytest
 from bench.common.servers import find_program
 
 SHARED = Path(__file__).parents[3] / "shared"
-RELEASED = SHARED / "released"
-RELEASES = sorted(script.parent.name for script in RELEASED.glob("*/compare.py"))
-"""The commits of earlier releases. Each has a folder in RELEASED."""
-DATA_DIRECTORIES = [
-    (release, ending)
-    for release in RELEASES
-    for ending in ("killed", "stopped")
-    if (RELEASED / release / "data" / f"{ending}.tar.gz").exists()
-]
-"""The archived data directories, by release and by how their cluster ended."""
+MADRID_2017 = SHARED / "data" / "madrid-air-2017"
+PREFIX = Path(sys.prefix, "node")
+NODE = shutil.which("node", path=PREFIX / "bin") or "node"
 
 
 def needs_folder(folder: Path, content: str) -> pytest.MarkDecorator:
@@ -28,7 +21,7 @@ def needs_folder(folder: Path, content: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(not folder.is_dir(), reason=f"put {content} into {folder}")
 
 
-needs_releases = needs_folder(RELEASED, "the data and scripts of earlier releases")
+needs_madrid = needs_folder(MADRID_2017, "Madrid's files of 2017")
 
 
 def needs_programs(*names: str) -> None:
@@ -38,8 +31,3 @@ def needs_programs(*names: str) -> None:
             find_program(name)
     except FileNotFoundError as error:
         pytest.skip(str(error))
-
-
-PREFIX = Path(sys.prefix, "node")
-
-NODE = shutil.which("node", path=PREFIX / "bin") or "node"

@@ -49,10 +49,10 @@ async def deadline(steps=1):
             timer.cancel()
 
 
-async def until(condition, every_s=0.001):
+async def until(condition):
     async with deadline():
         while not condition():
-            await asyncio.sleep(every_s)
+            await asyncio.sleep(0.001)
 
 
 async def take(stream, count):

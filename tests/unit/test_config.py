@@ -121,6 +121,7 @@ def test_everything_is_written_where_that_is_asked() -> None:
     assert config_from({"output": {"path": "output", "all": True}}).output.all
 
 
+@pytest.mark.full
 def test_every_section_refuses_unknown_keys() -> None:
     for section, kind in Config.__annotations__.items():
         default = getattr(Config(), section)

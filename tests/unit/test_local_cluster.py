@@ -20,6 +20,9 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
+from tests.support.cluster.faults import (
+    connection_points_of,
+)
 from tests.support.conversation import conversation
 
 MANY = Layers(connection_points=2, access_points=2, matchers=3, exit_points=2)
@@ -267,7 +270,7 @@ class Raw(asyncio.Protocol):
 def raw(local: LocalCluster, client_id: str = "raw") -> Raw:
     """Log in with a raw wire-protocol client."""
     protocol = Raw()
-    local._open(local._assembly.connection_points()[0], protocol)
+    local._open(connection_points_of(local)[0], protocol)
     protocol.say(frames.Hello(frames.VERSION, client_id, 5, 100))
     return protocol
 

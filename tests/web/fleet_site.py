@@ -15,6 +15,7 @@ from actors.web.site import Site
 from cluster.client import connect
 from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker
+from tests.support.waiting import deadline
 from tests.support.web.browser import served
 
 ROLES = {
@@ -65,7 +66,7 @@ async def json_when(http, path, holds):
     """Request a document until it satisfies the predicate."""
     document = None
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(20):
+        async with deadline():
             while not holds(document := await (await http.get(path)).json()):
                 await asyncio.sleep(0.02)
     assert holds(document), document

@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from actors.web import conditions
 from actors.web.portal import alarm_log
 from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, Result
@@ -17,6 +19,7 @@ async def alarms_become(http, active, holds=lambda _: True):
     return await json_when(http, "/conditions", lambda found: listed(found["active"]) == active and holds(found))
 
 
+@pytest.mark.full
 async def test_alarms_from_before_the_visit_have_the_clusters_times(tmp_path):
     async with fleet_of(tmp_path, STORED) as fleet:
         await fleet.boss.define("warm", "temp is number", when="temp > 8", lasting=60, per="customer, truck", at="time")
@@ -34,6 +37,7 @@ async def test_alarms_from_before_the_visit_have_the_clusters_times(tmp_path):
         assert "bolt" not in str(found)
 
 
+@pytest.mark.full
 async def test_silent_devices_are_listed_until_they_return_or_are_retired(tmp_path, monkeypatch):
     async with fleet_of(tmp_path, {"folding": {"grace_ms": 10}}) as fleet:
         await fleet.boss.define("quiet", "exists truck", silent=0.3, per="customer, truck")
@@ -58,6 +62,7 @@ async def test_silent_devices_are_listed_until_they_return_or_are_retired(tmp_pa
         await alarms_become(acme, second[1:])
 
 
+@pytest.mark.full
 async def test_imitations_rankings_and_keys_do_not_reach_the_public(tmp_path):
     async with fleet_of(tmp_path) as fleet, fleet_of(tmp_path / "other", conditions=["any"]) as other:
         for one in (fleet, other):

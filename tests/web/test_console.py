@@ -5,6 +5,7 @@ import json
 import shlex
 
 import msgspec
+import pytest
 import yaml
 
 from actors.storage.users_file import write_users
@@ -67,6 +68,7 @@ async def test_the_key_has_a_header_of_its_own_and_leaves_authorization_to_a_pro
             assert "WWW-Authenticate" not in answer.headers
 
 
+@pytest.mark.full
 async def test_a_login_follows_its_role_and_ends_with_its_user(tmp_path, monkeypatch):
     set_users(tmp_path)
     async with console_of(tmp_path) as console:

@@ -20,6 +20,7 @@ from cluster.wire.frames import Facts
 from cluster.wire.results import ACKNOWLEDGER, KEY_PREFIX, fact_attributes
 from cluster.wire.retention import REMOVALS_FILTER
 from tests.support.brokers.edge import edge_broker
+from tests.support.waiting import deadline
 from tests.support.web.browser import opened
 from tests.web import fleet_site
 from tests.web.fleet_site import WARM, fleet_of, set_users, truck
@@ -54,7 +55,7 @@ async def alarms_become(ask, expected):
     """Wait until the alarms are `expected`, a map from "condition key" to who has acknowledged, and return them."""
     seen = None
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(20):
+        async with deadline():
             while seen != expected:
                 await asyncio.sleep(0.01)
                 found = {f"{one['condition']} {one['key']}".strip(): one for one in (await ask("alarms"))["alarms"]}
@@ -63,6 +64,7 @@ async def alarms_become(ask, expected):
     return found
 
 
+@pytest.mark.full
 async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activation(tmp_path, monkeypatch):
     monkeypatch.setattr(acknowledgements, "SETTLED_S", 0)
     conditions = {"conditions": {"warm": WARM, "city": "temp is number then when max(temp) > 8 per all"}}
@@ -171,6 +173,7 @@ async def test_alarms_vanish_with_the_permission_although_the_broker_learns_of_i
             await alarms_become(boss, {"warm boss, boss-1": None})
 
 
+@pytest.mark.full
 async def test_conditions_are_managed_under_the_visitors_role(tmp_path):
     async with fleet_of(tmp_path, {"conditions": {"filed": WARM}}) as fleet:
         key, acme, bolt = [await console_as(fleet, user) for user in (None, "acme", "bolt")]

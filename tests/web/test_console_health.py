@@ -29,6 +29,7 @@ FOR_OPERATORS = ("overview", "size", "clients", "payloads", "try", "listen", "fi
 CHANGES = ("sink-test", "sink-resend")
 
 
+@pytest.mark.full
 async def test_a_failing_sink_is_explained_to_operators_and_hidden_from_customers(tmp_path, monkeypatch):
     async with Receiver(lambda _: 503) as hook, fleet_console_of(tmp_path, hook) as console:
         acme, watcher = await console.log_in("acme"), await console.log_in("watcher")
@@ -72,6 +73,7 @@ async def test_a_failing_sink_is_explained_to_operators_and_hidden_from_customer
         assert "192.0.2.1" not in (await console.ask("health", 503, acme))["error"]
 
 
+@pytest.mark.full
 async def test_a_change_needs_the_right_role_and_site_and_is_logged(tmp_path, caplog, capsys):
     caplog.set_level(logging.INFO, "kittiwake.web")
     async with Receiver(lambda _: 400) as hook, fleet_console_of(tmp_path, hook) as console:

@@ -41,6 +41,7 @@ async def chart_of(console, device, *names, **body):
     return {line["name"]: line for line in answer["lines"]} | {"step_s": answer["step_s"]}
 
 
+@pytest.mark.full
 async def test_devices_are_named_searched_and_judged_by_their_own_interval(tmp_path, monkeypatch):
     monkeypatch.setattr(scanning, "STEP_ROWS", 7)
     monkeypatch.setattr(index, "BATCH_ROWS", 2)
@@ -89,6 +90,7 @@ async def test_the_list_is_updated_while_an_operator_has_another_screen_open(tmp
         assert names(await console.ask_until("devices", lambda one: not one["note"])) == ["a"]
 
 
+@pytest.mark.full
 async def test_a_chart_has_any_number_in_reading_time_and_keeps_the_peaks(tmp_path, monkeypatch):
     for module, name, value in ((scanning, "STEP_ROWS", 40), (charts, "SCAN_S", 0), (charts, "POINTS_MAX", 20)):
         monkeypatch.setattr(module, name, value)

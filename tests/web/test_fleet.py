@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from itertools import groupby
 
 import aiohttp
+import pytest
 import yaml
 from playwright.async_api import expect
 
@@ -30,6 +31,7 @@ HOUR_MS, DAY_MS = index.HOUR_MS, index.DAY_MS
 DOOR = Timeline("state", "door", "a")
 
 
+@pytest.mark.full
 async def test_a_fleet_in_the_browser(tmp_path, browser):
     now, numbers = int(time.time()), [1, 3, 5, 10, 12]
     stored = trucks.past(numbers, now, 3 * 3600) + trucks.past([2], now - 600, 600)

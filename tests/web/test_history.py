@@ -50,6 +50,7 @@ async def server(folder):
         yield http
 
 
+@pytest.mark.full
 async def test_readings_hours_and_days_equal_plain_evaluation_also_after_a_second_replay(
     tmp_path, history, monkeypatch
 ):
@@ -166,6 +167,7 @@ asyncio.run(History(config_from({"data_directory": folder, "output": {"path": "o
 """
 
 
+@pytest.mark.full
 async def test_sigkill_while_it_fills_loses_and_doubles_nothing(tmp_path, history):
     write(tmp_path, [reading(n * 600, n) for n in range(1, 601)])
     for statement, after, saved in (("into reading", 100, 70), ("into hour", 30, 210), ("into upto", 1, 280)):

@@ -32,6 +32,7 @@ async def closes(websocket):
         pass
 
 
+@pytest.mark.full
 async def test_each_visitor_sees_its_own_on_the_map_in_history_downloads_and_sources(tmp_path):
     async with fleet_of(tmp_path, STORED) as fleet:
         names = {"acme": "acme-1", "bolt": "bolt-2", None: "city-3"}
@@ -53,6 +54,7 @@ async def test_each_visitor_sees_its_own_on_the_map_in_history_downloads_and_sou
                 assert (answer.headers["Cache-Control"] == "no-store") == (user is not None)
 
 
+@pytest.mark.full
 async def test_a_truck_that_changes_customer_leaves_its_past_and_its_alarms_behind(tmp_path):
     async with fleet_of(tmp_path, STORED, quantities=["temp", "door"]) as fleet:
         await fleet.boss.define("warm", WARM)
@@ -75,6 +77,7 @@ async def test_a_truck_that_changes_customer_leaves_its_past_and_its_alarms_behi
         assert (await (await visits["bolt"].get("/conditions")).json())["active_count"] == 1
 
 
+@pytest.mark.full
 async def test_the_first_login_shows_a_truck_that_only_the_history_knows(tmp_path, monkeypatch):
     monkeypatch.setattr("actors.web.feed.HISTORY_LAG_S", 3600)
     write(tmp_path, [truck("acme-1", 5), truck("bolt-2", 5)])
@@ -103,6 +106,7 @@ async def test_a_required_login_guards_every_route_and_bad_logins_get_a_reason(t
         assert (await http.get("/about", headers={"Cookie": cookie.split(";")[0]})).status == 403
 
 
+@pytest.mark.full
 async def test_two_tokens_of_one_subject_each_get_their_own_role(tmp_path):
     async with fleet_of(tmp_path) as fleet:
         (tmp_path / "keys.json").write_text(json.dumps({"keys": [tokens.public("ES", "ES256", kid="one")]}))
@@ -144,6 +148,7 @@ async def test_a_session_and_its_socket_end_with_the_users_rights(tmp_path, monk
         assert [(await one.get("/about")).status for one in (first, http)] == [403, 200]
 
 
+@pytest.mark.full
 async def test_a_changed_role_applies_to_a_visitor_who_is_logged_in(tmp_path):
     async with fleet_of(tmp_path, STORED) as fleet:
         readings = [truck("acme-1", 1, time=time.time() - 7200), truck("acme-1", 2), truck("acme-2", 3)]
@@ -172,6 +177,7 @@ def test_the_limit_on_the_past_also_cuts_an_hourly_mean(tmp_path):
         assert [one.value for one in found.recent("temp", 9 * HOUR_MS, 10)] == [1, 2]
 
 
+@pytest.mark.full
 async def test_views_share_the_limits_close_when_idle_and_their_history_goes_on(tmp_path, monkeypatch):
     for name, value in (("IDLE_S", 0.1), ("ABSENT_S", 0.05), ("VIEWS_MAX", 1)):
         monkeypatch.setattr(visitors, name, value)
@@ -231,6 +237,7 @@ async def test_two_customers_see_their_own_trucks_and_alarms_in_a_browser(tmp_pa
         await expect(page.locator(".conditions.active bdi")).to_have_text(["city-3", "warm"])
 
 
+@pytest.mark.full
 async def test_a_required_login_is_a_page_of_its_own(tmp_path, browser):
     async with fleet_of(tmp_path, login="required") as fleet, opened(browser, f"{fleet.url}/?lang=es&alarms") as page:
         await expect(page.get_by_label("Usuario")).to_be_focused()
@@ -243,6 +250,7 @@ async def test_a_required_login_is_a_page_of_its_own(tmp_path, browser):
         await expect(page.locator(".conditions.active bdi")).to_have_text([MARKUP, "warm"])
 
 
+@pytest.mark.full
 async def test_a_visitor_learns_only_the_limits_of_its_own_devices_groups(tmp_path, browser):
     limits = [
         SINGLE | {"name": "Acme frozen", "value": -18, "where": {"truck": "acme-1"}},

@@ -44,6 +44,7 @@ def test_vendored_files_are_those_of_npm():
         assert hashlib.sha256((VENDORED / name).read_bytes()).hexdigest() == digest, name
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("headers", "status"),
     [
@@ -152,6 +153,7 @@ async def test_the_forwarded_address_counts_only_behind_a_named_proxy(tmp_path, 
                 assert "from your address" in await refusal(websocket)
 
 
+@pytest.mark.full
 async def test_visitors_see_what_the_pages_user_may_receive_also_after_a_change(tmp_path, monkeypatch):
     monkeypatch.setattr(feed, "RETRY_S", 0.05)
     monkeypatch.setattr("actors.web.users.POLL_S", 0.05)
@@ -178,6 +180,7 @@ async def test_visitors_see_what_the_pages_user_may_receive_also_after_a_change(
             assert (await frame_with(websocket, "all"))["note"] == "refused"
 
 
+@pytest.mark.full
 async def test_without_a_cluster_the_map_shows_the_history_and_it_is_connected_only_while_viewed(tmp_path, monkeypatch):
     for module, name in ((feed, "RETRY_S"), (feed, "HISTORY_LAG_S"), (viewers, "LINGER_MS")):
         monkeypatch.setattr(module, name, 0.05)
@@ -205,6 +208,7 @@ def write_certificate(folder):
     return context
 
 
+@pytest.mark.full
 async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends_also_without_its_cluster(tmp_path):
     trusting = write_certificate(tmp_path)
     (tmp_path / "web.yaml").write_text("web: {tls: {certificate: server.pem, key: server.key}}")
@@ -237,6 +241,7 @@ async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends
             await process.communicate(b"")
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize(
     ("web", "outline", "error"),
     [

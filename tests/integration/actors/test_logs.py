@@ -18,7 +18,7 @@ from cluster.config.logs import LogSettings
 from cluster.connection_point.clients import client_events, trace_buffer, traces
 from cluster.errors import KittiwakeError
 from tests.support.brokers.edge import edge_broker, write_users
-from tests.support.waiting import take
+from tests.support.waiting import deadline, take
 
 pytestmark = pytest.mark.anyio
 
@@ -220,6 +220,6 @@ async def test_traces_are_bounded_and_end_without_polls(tmp_path, monkeypatch, c
         assert len(document["entries"]) == 5
         assert document["omitted"] > 17
         monkeypatch.setattr(traces, "LEASE_MS", 0)
-        async with asyncio.timeout(10):
+        async with deadline():
             while (await broker.admin.trace("late", "lab"))["refused"]:
                 pass

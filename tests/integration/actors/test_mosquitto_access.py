@@ -107,6 +107,7 @@ async def access_at(port: int, open_port: int, topics: list[str]) -> Access:
     return access
 
 
+@pytest.mark.full
 @pytest.mark.skipif(MOSQUITTO is None, reason="mosquitto (Debian) is not installed")
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 60))])
 @conversation

@@ -35,6 +35,7 @@ def crash(broker, layer):
     next(shell for (peer, _), shell in broker.supervisor.shells.items() if peer.layer == layer).act(lambda: 1 / 0)
 
 
+@pytest.mark.full
 @conversation
 async def test_the_past_then_live_through_scaling_crashes_and_mqtt(tmp_path):
     stored = edge_broker(tmp_path, output=STORED, layers={"exit_points": 2})
@@ -67,6 +68,7 @@ async def test_the_past_then_live_through_scaling_crashes_and_mqtt(tmp_path):
             assert [json.loads(one.payload) for one in messages] == [{"n": 1199}, {"n": 5000}]
 
 
+@pytest.mark.full
 @conversation
 async def test_a_durable_session_outlasts_its_queue_and_a_restart_without_output_all(tmp_path):
     settings = {"output": {"path": "output"}, "durable": {"queue_messages": 100}, "flow": {"queue_messages": 100}}

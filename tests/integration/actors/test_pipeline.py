@@ -105,6 +105,7 @@ def test_an_error_names_the_missing_extra_and_no_token():
     assert "secret" not in describe(ValueError("invalid: sc://host:1/;token=secret;use_ssl=true"))
 
 
+@pytest.mark.full
 @conversation
 async def test_without_java_the_verdict_says_what_to_install_and_the_broker_serves(tmp_path, monkeypatch):
     monkeypatch.setenv("KITTIWAKE_JAVA", str(tmp_path))

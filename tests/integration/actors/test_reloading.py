@@ -199,6 +199,7 @@ async def test_payload_rules_and_devices_change_for_a_connected_mqtt_client(path
         writer.close()
 
 
+@pytest.mark.full
 @conversation
 async def test_another_certificate_is_served_and_a_new_sink_trusts_it(path):
     def tls(name):
@@ -231,6 +232,7 @@ async def test_what_the_privacy_rules_depend_on_needs_a_restart(path):
         assert set(outcome["needs_restart"]) == {"conditions.warm", "mqtt.payloads", "prefix"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["edge", slow("up")])
 def test_sighup_reloads_the_file_of_a_process(path, command):
     web = {"enabled": command == "up", "port": 0}

@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from actors.storage.recording import Recording
 from actors.supervision.autoscaling import Autoscaling
 from autoscaler.policy import ScalingPolicy
@@ -17,6 +19,7 @@ from cluster.messages import COORDINATOR_PEER, MATCHER
 from tests.support.autoscaling import layer, policy
 from tests.support.brokers.shells import Sockets, sockets
 from tests.support.conversation import conversation
+from tests.support.waiting import deadline
 
 INTERVAL_MS = 100
 
@@ -47,7 +50,7 @@ async def autoscaled(made: ScalingPolicy) -> AsyncIterator[tuple[Sockets, Autosc
 
 
 async def until_matchers(cluster: Sockets, count: int) -> None:
-    async with asyncio.timeout(120):
+    async with deadline():
         while True:
             observed = cluster.coordinator.observed()
             if observed.sizes[MATCHER] == count and not observed.changing:
@@ -85,12 +88,12 @@ async def test_it_grows_with_the_load_and_shrinks_after_it_and_nothing_is_lost()
             done = True
             await load
             await until_matchers(cluster, 1)
-            async with asyncio.timeout(120):
+            async with deadline():
                 while len(got) < sent:
                     await asyncio.sleep(0.02)
             reader.cancel()
             assert got == list(range(1, sent + 1))
-        async with asyncio.timeout(120):  # it hears of the end at its next tick
+        async with deadline():  # it hears of the end at its next tick
             targets: list[int] = []
             while targets != [2, 1]:
                 await asyncio.sleep(0.05)
@@ -104,6 +107,7 @@ async def test_it_grows_with_the_load_and_shrinks_after_it_and_nothing_is_lost()
         assert any(row.delay is not None and sum(row.delay) for row in recorded)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_pause_holds_it_and_operators_still_scale() -> None:
     """The cluster has no backlog, and the policy scales on backlog."""
@@ -114,7 +118,7 @@ async def test_a_pause_holds_it_and_operators_still_scale() -> None:
         assert (await cluster.admin.autoscaler("pause"))["paused"]
         operation = await cluster.admin.scale(matchers=2)
         assert operation["state"] == "done"
-        async with asyncio.timeout(120):  # it would shrink at once
+        async with deadline():  # it would shrink at once
             while (entry := await newest(cluster))["decision"]["held"] != "paused" or entry["repeats"] < 5:
                 await asyncio.sleep(0.05)
         assert cluster.coordinator.observed().sizes[MATCHER] == 2
@@ -133,7 +137,7 @@ async def test_what_cannot_be_started_is_in_the_explanation() -> None:
             cluster.coordinator, by_match_time(layers={"matcher": grow}), cluster.config.directory
         )
         autoscaling.begin(cluster.shells[COORDINATOR_PEER])
-        async with asyncio.timeout(120):
+        async with deadline():
             while True:
                 found = await cluster.admin.autoscaler("explain", count=50)
                 if ended := [one for one in found["decisions"] if one["outcome"] == "aborted"]:

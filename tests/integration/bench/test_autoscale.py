@@ -168,6 +168,7 @@ def test_what_is_lost_fails_it() -> None:
     assert autoscale_report.failed(found)
 
 
+@pytest.mark.full
 def test_the_table_and_the_plot(tmp_path: Path) -> None:
     run = a_run()
     found = autoscale_report.results_of(OPTIONS, MATERIAL, run)

@@ -48,6 +48,7 @@ def test_the_closed_loop_checks_every_delivery(monkeypatch, change, arrived, wro
     assert (seen.deliveries, len(seen.latencies_s), seen.wrong) == (3, arrived, wrong)
 
 
+@pytest.mark.full
 @pytest.mark.skipif(command_of("mosquitto") is None, reason="mosquitto is not installed")
 @pytest.mark.parametrize("rate", [0, 200])
 def test_persistent_sessions_on_mosquitto(tmp_path, rate):

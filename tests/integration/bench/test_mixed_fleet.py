@@ -81,6 +81,7 @@ def test_the_command_ends_without_a_broker():
         main(["--port", str(unused_port()), "--devices", "1", "--timeout", "0.1"])
 
 
+@pytest.mark.full
 def test_an_edge_that_is_killed_under_load_loses_nothing(tmp_path):
     async def scenario(port):
         def edge():

@@ -14,7 +14,7 @@ from bench.papers.boxes import bounding_box
 from bench.papers.forest import Forest, covers
 from bench.papers.sgim import Sgim
 from cluster import parse
-from tests.support.inputs.madrid import REAL
+from tests.support.outside import MADRID_2017, needs_madrid
 from tests.support.selection import slow
 
 
@@ -28,6 +28,7 @@ def _no_pause_measurement(monkeypatch):
     monkeypatch.setattr(papers, "environment", dict)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("command", "rows"),
     [
@@ -94,10 +95,10 @@ def test_the_footprint_counts_the_bytes_of_each_protocol():
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not REAL.is_dir(), reason="Madrid's files of 2017 are not beside the project")
+@needs_madrid
 @pytest.mark.parametrize("command", ["edge", "state-filters"])
 def test_the_product_equals_the_model_on_a_real_day(capsys, command):
-    assert papers.main([command, str(REAL), "--days", "1", "--json"]) == 0
+    assert papers.main([command, str(MADRID_2017), "--days", "1", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["results"][0]["readings"] == 24 * 24
 
 

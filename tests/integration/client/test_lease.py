@@ -92,6 +92,7 @@ async def test_the_blocking_source(tmp_path):
         await asyncio.to_thread(program, broker.url)
 
 
+@pytest.mark.full
 @conversation
 async def test_sub_wakes_a_source_unless_it_is_asked_not_to(tmp_path):
     async with edge_broker(tmp_path) as broker, connect(broker.url) as sensor:

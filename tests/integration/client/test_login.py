@@ -613,6 +613,7 @@ def users(**roles: str) -> dict[str, Any]:
     }
 
 
+@pytest.mark.full
 def test_a_cluster_lets_in_who_has_the_secret() -> None:
     async def main() -> None:
         async with LocalCluster(users=users(lab="operator", roof="operator")) as cluster:

@@ -75,6 +75,7 @@ async def test_condition_define_warns_and_defines(tmp_path):
     assert "warning: the alarm can never end" in done.stderr
 
 
+@pytest.mark.full
 def test_an_edge_warns_at_its_start_and_its_file_is_named_after_a_kill(tmp_path):
     (path := tmp_path / "edge.yaml").write_text(FILE)
     command = [sys.executable, "-m", "actors.cli", "edge", str(path)]

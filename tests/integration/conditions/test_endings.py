@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from cluster import connect
 from cluster.testing import LocalCluster
 from tests.support.brokers.edge import edge_broker
@@ -30,6 +32,7 @@ async def test_each_active_alarm_ends_once_and_before_the_new_results():
         assert await valid(client, "c") == []
 
 
+@pytest.mark.full
 @conversation
 async def test_a_chat_gets_the_end_and_a_readable_notice_after_a_restart_with_a_new_threshold(tmp_path):
     def broker(limit):

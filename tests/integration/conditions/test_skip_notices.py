@@ -13,7 +13,7 @@ from cluster.messages import Log
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.brokers.shells import sockets
-from tests.support.cluster.durable import gauge
+from tests.support.cluster.faults import gauge
 from tests.support.conversation import conversation
 from tests.support.rules.cases import MIDNIGHT_S, SimulatedCluster
 from tests.support.waiting import until
@@ -46,6 +46,7 @@ async def test_each_reason_is_counted_and_reported(mode, caplog):
         assert (alarm.what, alarm.number) == ("entered", 1)
 
 
+@pytest.mark.full
 @conversation
 async def test_sub_prints_a_notice_on_stderr_and_only_results_on_stdout():
     async with sockets() as cluster, connect(cluster.doors[0]) as roof:
@@ -121,6 +122,7 @@ async def test_the_operator_is_notified_for_a_named_condition():
         ]
 
 
+@pytest.mark.full
 @conversation
 async def test_a_shared_rule_notifies_its_subscribers_at_every_connection_point():
     async with (

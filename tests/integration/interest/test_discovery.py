@@ -107,6 +107,7 @@ async def test_only_the_best_of_each_cell_wake_and_a_vacancy_is_filled():
         await sensors.close()
 
 
+@pytest.mark.full
 @conversation
 async def test_the_rotation_uses_the_battery_level_in_the_readings():
     async with LocalCluster() as cluster, cluster.connect() as lab, cluster.connect() as sensors:

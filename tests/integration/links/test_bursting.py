@@ -19,7 +19,7 @@ from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.links import linked, overloaded_policy, subscribed_to
 from tests.support.conversation import conversation
 from tests.support.selection import slow
-from tests.support.waiting import take, until
+from tests.support.waiting import deadline, take, until
 
 SEVILLA, VALENCIA = "kittiwakes://sevilla.example", "kittiwakes://valencia.example"
 
@@ -73,6 +73,7 @@ def test_a_policy_names_the_line_of_a_wrong_partner():
         policy_of((POLICY % 4 + PARTNERS.replace("kittiwakes://sev", "https://sev")).encode())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("hours", [0.6, slow(3.0)])
 def test_partners_absorb_a_flash_crowd(hours):
     alone, helped = (crowd(0, partners=partners, hours=hours) for partners in (False, True))
@@ -82,6 +83,7 @@ def test_partners_absorb_a_flash_crowd(hours):
     assert helped.is_bursting == (hours < 1)
 
 
+@pytest.mark.full
 @conversation
 async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_metered(tmp_path, monkeypatch):
     for name in ("home", "partner"):
@@ -105,7 +107,7 @@ async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_met
             return await stack.enter_async_context(connect(home.url, user=user, password=user, **options))
 
         early = await client("reader")
-        async with asyncio.timeout(20):
+        async with deadline():
             while not any(home_quotas(home).values()):
                 await early.subscribe("no2 > 40")  # each takes longer than the objective allows
                 await asyncio.sleep(0.02)

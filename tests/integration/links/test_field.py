@@ -50,6 +50,7 @@ async def test_a_message_that_a_bridge_brings_back_does_not_leave_again(tmp_path
             await Device.close_all()
 
 
+@pytest.mark.full
 @NEEDED
 @pytest.mark.parametrize("version", [4, 5])
 @conversation
@@ -93,6 +94,7 @@ async def test_an_mqtt_broker_that_has_lost_its_state_gets_the_retained_values_a
                 await Device.close_all()
 
 
+@pytest.mark.full
 @conversation
 async def test_the_largest_mqtt_message_crosses_with_default_settings(tmp_path):
     payload = b"\xff" * 2_999_900

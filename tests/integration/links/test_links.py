@@ -24,6 +24,7 @@ def quick_interest(monkeypatch):
     monkeypatch.setattr(own_sources, "FILTER_GAP_MS", 50)
 
 
+@pytest.mark.full
 @conversation
 async def test_three_clusters_in_a_ring_deliver_each_reading_once_and_no_interest_remains(tmp_path):
     names = ["madrid", "valencia", "sevilla"]

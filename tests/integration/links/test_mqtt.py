@@ -21,6 +21,7 @@ from tests.support.mqtt.mosquitto import NEEDED, mosquitto
 from tests.support.waiting import take, until
 
 
+@pytest.mark.full
 @NEEDED
 @conversation
 async def test_the_same_topics_cross_both_ways_once_with_their_bytes_and_stay_retained(tmp_path):
@@ -64,6 +65,7 @@ async def test_the_same_topics_cross_both_ways_once_with_their_bytes_and_stay_re
             await Device.close_all()
 
 
+@pytest.mark.full
 @NEEDED
 @pytest.mark.parametrize("version", [4, 5])
 @conversation

@@ -20,6 +20,7 @@ from tests.support.waiting import take, until
 STATION = {"publish": "all", "receive": "all"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("forwarded", [False, True])
 @conversation
 async def test_withdrawals_cross_although_the_role_tests_attributes(tmp_path, forwarded):

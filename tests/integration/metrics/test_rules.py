@@ -32,6 +32,7 @@ def test_promtool_takes_the_rules() -> None:
     assert f"{len(ALERTS)} rules found" in said
 
 
+@pytest.mark.full
 @needs_promtool
 def test_alerts_fire_when_they_should_and_only_then() -> None:
     said = promtool("test", "rules", *map(str, TESTS))

@@ -46,6 +46,7 @@ def test_segments_with_and_without_payloads_mix_and_merge(tmp_path):
     assert ("payload" in rows[0], rows[2]["payload"], rows[4]["payload_base64"]) == (False, "21.70", "/wABAg==")
 
 
+@pytest.mark.full
 def test_cost_in_bytes_per_reading(tmp_path):
     """Prints the table of docs/reference/matched-output.md with `pytest -s`."""
     rng, count = random.Random(1), 10_000
@@ -71,6 +72,7 @@ def test_cost_in_bytes_per_reading(tmp_path):
         assert sizes[0] < sizes[1] < sizes[0] + 1.5 * payload
 
 
+@pytest.mark.full
 @conversation
 async def test_a_replay_and_a_sink_that_reads_it_get_the_original_bytes(tmp_path):
     write_users(tmp_path, ana={"publish": "all", "receive": "topic matches '+/t/#'", "past": "all"})
@@ -101,6 +103,7 @@ def test_a_sink_cannot_ask_for_payloads_that_its_backlog_would_lack(tmp_path):
         edge_config(tmp_path, sinks={"a": sink}, output={"path": "output"})
 
 
+@pytest.mark.full
 @conversation
 async def test_a_replay_of_a_split_message_gives_a_role_only_its_readings(tmp_path):
     write_users(tmp_path, ana={"publish": "all", "receive": "id == 'a'", "past": "all"})

@@ -87,6 +87,7 @@ def test_what_matched_is_written_once_whatever_ends(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+@pytest.mark.full
 def test_no_room_is_told_to_those_who_asked_and_to_nobody_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         cluster = Sockets(settings(tmp_path), tmp_path)
@@ -134,6 +135,7 @@ def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file, "write", write)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("running", [False, True])
 def test_a_clock_that_is_months_ahead_removes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, running: bool

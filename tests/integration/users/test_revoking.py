@@ -62,6 +62,7 @@ async def test_a_replaced_secret_ends_its_connections():
         await asyncio.gather(fixed.close(), renewing.close(), Device.close_all())
 
 
+@pytest.mark.full
 @conversation
 async def test_a_kept_secret_ends_its_connections_when_it_expires():
     async with LocalCluster(users=users(id="a")) as cluster:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import selectors
 from collections import deque
 
 from cluster.messages import (
@@ -18,33 +17,18 @@ from cluster.messages import (
     Tick,
 )
 from tests.sim.references import CheckedAssembly
+from tests.support.conversation import SimulatedLoop
 from tests.support.users.tokens import NOW_S
 
 TICK_S = 0.2
 READ_BYTES = 4096
 
 
-class _Clock(selectors.SelectSelector):
-    now = 1.0
-
-    def select(self, timeout=None):
-        assert timeout is not None, "nothing is scheduled"
-        self.now += timeout
-        return []
-
-
-class SimulatedLoop(asyncio.SelectorEventLoop):
-    """An event loop that advances a simulated clock instead of sleeping."""
-
-    def __init__(self):
-        self._clock = _Clock()
-        super().__init__(self._clock)
-
-    def time(self):
-        return self._clock.now
+class DatedLoop(SimulatedLoop):
+    """A simulated loop whose date is the one on which the tests' tokens are valid."""
 
     def time_of_day(self):
-        return NOW_S + self._clock.now
+        return NOW_S + self.time()
 
 
 class Socket(asyncio.Transport):

@@ -22,7 +22,7 @@ from tests.sim.client import require
 from tests.sim.combined.devices import Device, Subscriber
 from tests.sim.combined.ledger import Ledger
 from tests.sim.combined.messages import ROOT
-from tests.sim.combined.network import Network, SimulatedLoop
+from tests.sim.combined.network import DatedLoop, Network
 from tests.sim.combined.programs import Publisher, Reader
 from tests.sim.combined.roles import PASSWORD, PUBLISHING, RATES, RECEIVING, Edition, History, Login, Rights
 from tests.sim.combined.splitting import RULES, SplitDevice, SplitLedger, SplitSubscriber
@@ -302,7 +302,7 @@ class Outcome:
 
 def play(seed, kind=Run):
     """Run one seed, and report any exception, even from a callback, as its failure."""
-    loop, trace, errors, runs = SimulatedLoop(), [], [], []
+    loop, trace, errors, runs = DatedLoop(), [], [], []
 
     async def main():
         runs.append(kind(seed, trace))

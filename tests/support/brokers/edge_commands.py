@@ -15,6 +15,7 @@ from actors.edge.settings import load_edge_settings
 from actors.edge.site import Site
 from cluster.config import load_config
 from tests.support.sinks import running
+from tests.support.waiting import deadline
 
 
 @contextlib.asynccontextmanager
@@ -59,7 +60,7 @@ async def ask(path, *words):
 
 
 async def status_when(path, condition):
-    async with asyncio.timeout(30):
+    async with deadline():
         while not condition(found := json.loads((await ask(path, "status", "--json")).output)):
             await asyncio.sleep(0.02)
     return found

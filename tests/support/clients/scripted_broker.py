@@ -20,6 +20,7 @@ import msgspec
 from cluster.client import Client
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, FrameTooLargeError, decode_client_frame, encode_frame
+from tests.support.waiting import deadline
 
 F = TypeVar("F", bound=frames.Frame)
 encode = msgspec.msgpack.encode
@@ -87,7 +88,7 @@ class Broker:
                 waiter.set_result(None)
 
     async def until(self, condition: Callable[[], Any]) -> None:
-        async with asyncio.timeout(120):
+        async with deadline():
             while not condition():
                 waiter = asyncio.get_running_loop().create_future()
                 self._waiters.append(waiter)
@@ -321,7 +322,7 @@ def run(main: Any) -> None:
 
     async def watched() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: troubles.append(context))
-        async with asyncio.timeout(120):
+        async with deadline():
             await main()
 
     asyncio.run(watched())

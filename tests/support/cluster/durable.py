@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 from cluster.client import Client, Subscription
@@ -10,7 +9,6 @@ from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
     EXIT_POINT,
-    Died,
     HomeFound,
     Message,
     Peer,
@@ -24,36 +22,11 @@ from tests.support.cluster.peer import content_of
 
 HOME = Peer(CONNECTION_POINT, 0)
 QUICK: dict[str, Any] = {"backoff_s": (0.001, 0.01)}
-OUTAGE_S = 0.1
-"""How long after a crash the coordinator learns of it. Clients fail to reconnect several times meanwhile."""
 
 
 def durable(local: LocalCluster, client_id: str = "lab", **options: Any) -> Client:
     """Return a client with a durable session."""
     return local.connect(client_id, **({"durable": True} | QUICK | options))
-
-
-def cut(local: LocalCluster, client: Client) -> None:
-    """Drop the client's connection, as a network failure would."""
-    assert client._channel.link is not None
-    assert client._channel.link._transport is not None
-    client._channel.link._transport.abort()
-
-
-def crash(local: LocalCluster, peer: Peer) -> None:
-    """Kill a connection point and close its sockets. The death is then reported to the coordinator, as Ray does."""
-    died = Died(peer, local._assembly.incarnations[peer], "killed by the test")
-
-    def report() -> None:
-        if not local._closed:
-            local._assembly.feed(COORDINATOR_PEER, died)
-            local._schedule()
-
-    asyncio.get_running_loop().call_later(OUTAGE_S, report)
-    for key in [key for key in local._sockets if key[0] == peer]:
-        local._sockets[key].cut()
-    local._assembly.crash(peer)
-    local._schedule()
 
 
 async def publish(client: Client, *values: int) -> None:
@@ -66,11 +39,6 @@ async def take(subscription: Subscription, count: int) -> list[tuple[int, bool]]
     return [
         (int(one.attributes["n"] or 0), one.redelivered) for one in [await anext(subscription) for _ in range(count)]
     ]
-
-
-def gauge(local: LocalCluster, name: str) -> int:
-    roles = local._assembly.roles
-    return sum(role.machine.gauges()[name] for peer, role in roles.items() if peer.layer == CONNECTION_POINT)
 
 
 def greet(edge: Edge, client_id: str = "lab", *, max_deliver: int = 0) -> int:

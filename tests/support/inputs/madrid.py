@@ -13,7 +13,6 @@ STATIONS = """NUMERO;ESTACION;DIRECCION;LONGITUD;LATITUD;ALTITUD;TIPO ESTACION ;
 HEADER = "PROVINCIA;MUNICIPIO;ESTACION;MAGNITUD;PUNTO_MUESTREO;ANO;MES;DIA;" + ";".join(
     f"H{hour:02};V{hour:02}" for hour in range(1, 25)
 )
-REAL = Path(__file__).parents[4] / "shared" / "data" / "madrid-air-2017"
 
 
 def row(station: int, magnitude: int, day: str, cells: list[tuple[str, str]] | None = None) -> str:

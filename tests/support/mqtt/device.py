@@ -22,6 +22,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
+from tests.support.waiting import deadline
 
 P = TypeVar("P")
 
@@ -54,7 +55,7 @@ class Device:
 
     async def get(self, kind: type[P]) -> P:
         """Wait for the next packet of this type. Other packets stay buffered in `came`."""
-        async with asyncio.timeout(10):
+        async with deadline():
             while True:
                 for place, packet in enumerate(self.came):
                     if isinstance(packet, kind):
@@ -93,7 +94,7 @@ class Device:
 
     async def ended(self) -> list[Packet | BrokenStream]:
         """Wait until the broker closes the connection, and return the unconsumed packets."""
-        async with asyncio.timeout(10):
+        async with deadline():
             while data := await self._reader.read(1 << 16):
                 self.came += self._packets.feed(data)
         return self.came

@@ -25,7 +25,8 @@ from unittest.mock import patch
 from cluster.config import Config, FoldingSettings, Timing
 from cluster.messages import COORDINATOR_PEER, Died, Tick
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import HOME, QUICK, crash, gauge
+from tests.support.cluster.durable import HOME, QUICK
+from tests.support.cluster.faults import crash, gauge
 from tests.support.waiting import until
 
 MODES = ("plain", "durable", "shared")

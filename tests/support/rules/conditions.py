@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from cluster.messages import CONNECTION_POINT
-
 COUNT = "x is number then show count() as n per station"
 HIGH = "x is number then when x > 5 per station"
 
@@ -42,8 +40,3 @@ async def states_are(cluster, *states):
     """Wait until the conditions, ordered by name, are in these states."""
     while tuple(one["state"] for one in await cluster.admin.conditions()) != states:
         await asyncio.sleep(0.01)
-
-
-def gauge(cluster, name):
-    roles = cluster._assembly.roles
-    return sum(role.machine.gauges()[name] for peer, role in roles.items() if peer.layer == CONNECTION_POINT)

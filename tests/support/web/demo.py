@@ -12,8 +12,6 @@ from pathlib import Path
 from tests.support.processes import COMMAND, end, eventually
 from tests.support.waiting import PATIENCE_S
 
-MADRID = Path(__file__).parents[4] / "shared" / "data" / "madrid-air-2017"
-
 
 class Demo:
     def __init__(self, home, arguments):

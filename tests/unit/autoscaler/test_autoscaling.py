@@ -32,6 +32,7 @@ from cluster.errors import ConfigError
 from cluster.messages import MATCHER, Answer, Instruction, OperatorRequest, Status, StatusRequest
 from tests.support.autoscaling import layer, policy, seen
 from tests.support.cluster.coordinator import Control, layers
+from tests.support.waiting import deadline
 
 CONFIGS = Path(__file__).parents[3] / "configs"
 
@@ -281,7 +282,7 @@ def test_an_autoscaler_that_fails_is_begun_anew(
 
     async def story() -> None:
         desk.autoscaling.begin(desk)  # type: ignore[arg-type]
-        async with asyncio.timeout(120):
+        async with deadline():
             while calls < 4:
                 await asyncio.sleep(0.01)
         desk.autoscaling.close()

@@ -96,6 +96,7 @@ def test_a_slower_machine_is_believed_and_other_sizes_are_not_forgotten() -> Non
     assert fixed + slope / 2 == pytest.approx(2.0, abs=0.2), "what was learned at two still counts"
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(5))
 def test_sizes_that_were_never_tried_are_predicted(seed: int) -> None:
     """Train on one to three matchers at varying rates, then predict for six."""

@@ -314,6 +314,7 @@ def test_what_is_far_outside_of_the_band_counts_at_once() -> None:
     assert near(*[0.5] * 40, 0.2, 0.2).wanted == pytest.approx(2 * 0.2 / 0.6)
 
 
+@pytest.mark.full
 def test_noise_at_the_edge_of_the_band_changes_nothing() -> None:
     """The mean is 2 % below the band's edge, with 2 % noise, so one evaluation in six is above the edge."""
     source, history = Random(5), History(5.0, 6.0)

@@ -146,6 +146,7 @@ def test_shades_are_relative_and_leave_out_what_has_no_length() -> None:
     ]
 
 
+@pytest.mark.full
 def test_the_plot_is_drawn(tmp_path: Path) -> None:
     due = np.arange(100) / 50
     runs = [

@@ -111,6 +111,7 @@ def rounds(*rates, busy=1.0):
     return [Round(rate, us, us, 9.0, 1, 1) for rate, us in zip(rates, times, strict=True)]
 
 
+@pytest.mark.full
 def test_results_table_and_plot(tmp_path):
     measured = {"1-1-1-1": rounds(90, 100, 500), "4-4-4-4": rounds(250), "1-1-1-2": rounds(100, busy=0.5)}
     results = summarise({parse_size(name): own for name, own in measured.items()})
@@ -131,6 +132,7 @@ def test_results_table_and_plot(tmp_path):
     assert "no such sizes" not in picture
 
 
+@pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="the throttle needs Linux")
 def test_throttled_processes_deliver_what_the_oracle_expects(capsys):
     main([*SMALL, "--sizes", "2-1-2-1", "--share", "0.5", "--seconds", "0.2", "--json"])
@@ -139,6 +141,7 @@ def test_throttled_processes_deliver_what_the_oracle_expects(capsys):
     assert document["sizes"]["2-1-2-1"]["notifications_per_publication"] > 0
 
 
+@pytest.mark.full
 def test_a_baseline_runs_its_own_broker_even_with_the_older_module_layout(capsys, tmp_path):
     for package in ("cluster", "autoscaler"):
         (tmp_path / package).symlink_to(ROOT / package)

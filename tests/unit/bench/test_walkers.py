@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from bench import walkers
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.unit.connection_point.subscribing.support import sent_changes
 
 
-@conversation
+@simulated
 async def test_all_methods_deliver_the_same_and_the_context_takes_the_fewest_messages():
     async with LocalCluster() as cluster:
         changes = sent_changes(cluster)

@@ -1166,6 +1166,7 @@ def test_a_mistake_of_ours_ends_the_client_and_is_told() -> None:
     run(main)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(10))
 def test_everything_at_once_in_pieces(seed: int) -> None:
     """The client stays consistent under random calls, random cancellations and randomly fragmented input."""

@@ -14,6 +14,9 @@ from cluster.testing import LocalCluster
 from cluster.wire.codec import decode_client_frame
 from cluster.wire.dead_letters import pending_letters
 from cluster.wire.frames import Consumed, Settle
+from tests.support.cluster.faults import (
+    session_disks,
+)
 
 DURABLE = {"durable": True, "manual_ack": True}
 
@@ -74,7 +77,7 @@ def test_later_notifications_pass_a_delayed_one():
 
 
 def lines(cluster):
-    return pending_letters(line for disk in cluster._assembly.session_disks.values() for line in disk.dead_letters)
+    return pending_letters(line for disk in session_disks(cluster).values() for line in disk.dead_letters)
 
 
 async def reject(client, stream, count):

@@ -27,6 +27,7 @@ class Clock:
     monotonic_ns = time_ns
 
 
+@pytest.mark.full
 def test_nothing_is_lost_while_tokens_expire(tmp_path, monkeypatch):
     (tmp_path / "keys").write_text(keys(public("ES", "ES256")))
     users = {

@@ -27,6 +27,7 @@ from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Done, Held, SetAside
 from tests.support.clients.scripted_broker import notify_frame
 from tests.support.clients.server import WELCOME_BACK, decoded
+from tests.support.waiting import deadline
 
 WINDOW = 64
 KEPT = KEPT_WINDOWS * WINDOW
@@ -40,7 +41,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def run(main: Coroutine[Any, Any, None]) -> None:
     async def limited() -> None:
-        async with asyncio.timeout(60):
+        async with deadline():
             await main
 
     asyncio.run(limited())

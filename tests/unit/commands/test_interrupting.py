@@ -9,6 +9,7 @@ import threading
 import pytest
 
 from actors.startup.interrupting import SIGNALS, BrokenOff, call, held
+from tests.support.waiting import deadline
 
 
 @pytest.mark.parametrize("number", SIGNALS)
@@ -62,7 +63,7 @@ def test_a_loop_hears_of_the_signal_that_broke_off_a_call() -> None:
             with pytest.raises(BrokenOff) as caught:
                 call(lambda: signal.raise_signal(signal.SIGINT))
             caught.value.pass_on()
-            async with asyncio.timeout(60):
+            async with deadline():
                 await heard.wait()
         finally:
             loop.remove_signal_handler(signal.SIGINT)

@@ -33,6 +33,7 @@ from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, MATCHER
 from tests.support.clients.cli import ABORTED, OPERATION, RUNNING
 from tests.support.conversation import conversation
+from tests.support.waiting import deadline
 
 AT = datetime(2026, 11, 28, 12, 34, 56)
 LAYERS = {"connection_point": 1, "access_point": 1, "matcher": 3, "exit_point": 2}
@@ -341,7 +342,7 @@ class Terminal:
 
     async def until(self, condition: Callable[[str], bool]) -> str:
         """Read until the output satisfies the condition, then return and clear the output."""
-        async with asyncio.timeout(120):
+        async with deadline():
             while not condition(self.seen):
                 with contextlib.suppress(BlockingIOError):
                     self.seen += os.read(self._master, 65536).decode()

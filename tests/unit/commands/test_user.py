@@ -102,6 +102,7 @@ def test_a_rotated_secret_works_beside_the_former_one_for_a_while(path: Path) ->
     assert len(one(path, "anna").secrets) == 1
 
 
+@pytest.mark.full
 def test_a_password_is_read_and_never_printed(path: Path) -> None:
     result = user("add", "anna", "--role", "operator", "--password", stdin="correct horse\n")
     assert (result.exit_code, result.stdout) == (0, "")

@@ -63,6 +63,7 @@ def test_an_import_can_be_repeated_and_keeps_secrets_and_comments(path):
     assert "customer: globex" in user("list").stdout
 
 
+@pytest.mark.full
 def test_a_password_is_hashed_and_is_no_attribute(path):
     result = imported(path, "Truck,Password\nt1,00123456\n", "--role", "publisher", "--name-column", "truck")
     assert (result.exit_code, result.stdout) == (0, "")

@@ -51,6 +51,7 @@ async def usage_under_load(path):
                 return found
 
 
+@pytest.mark.full
 def test_rates_and_limits_are_shown_for_each_user(path, monkeypatch):
     found = asyncio.run(usage_under_load(path))
     monkeypatch.setattr(user_list, "admin_for", lambda _: SimpleNamespace(usage=lambda: asyncio.sleep(0, found)))

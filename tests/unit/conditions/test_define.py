@@ -11,11 +11,16 @@ from cluster.errors import ConfigError, ConnectionLostError, FilterError, Refuse
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
 from cluster.testing import LocalCluster
 from cluster.wire.results import KEY_PREFIX
-from tests.support.conversation import conversation
-from tests.support.rules.conditions import COUNT, HIGH, gauge, rest, states_are, take, valid
+from tests.support.cluster.faults import (
+    gauge,
+    machine_of,
+    restart_coordinator,
+)
+from tests.support.conversation import simulated
+from tests.support.rules.conditions import COUNT, HIGH, rest, states_are, take, valid
 
 
-@conversation
+@simulated
 async def test_a_condition_outlives_its_definer_and_publishes_to_who_names_it():
     async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as client:
         async with cluster.connect() as definer:
@@ -51,7 +56,7 @@ async def test_a_condition_outlives_its_definer_and_publishes_to_who_names_it():
         ("every 1h latest station urgent x > 0", [("urgent", 9), ("urgent", 1)]),
     ],
 )
-@conversation
+@simulated
 async def test_a_newcomer_gets_the_present_state(rule, expected):
     async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as client:
         await client.define("c", f"x is number then {rule}")
@@ -59,7 +64,7 @@ async def test_a_newcomer_gets_the_present_state(rule, expected):
         assert [(one.what, one.attributes["x"]) for one in await valid(client, "c")] == expected
 
 
-@conversation
+@simulated
 async def test_silence_does_not_replace_an_alarm():
     config = Config(folding=FoldingSettings(grace_ms=1))
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
@@ -70,7 +75,7 @@ async def test_silence_does_not_replace_an_alarm():
         assert [one.what for one in await valid(client, "c")] == ["entered", "silent"]
 
 
-@conversation
+@simulated
 async def test_a_report_of_a_cell_has_a_place():
     async with LocalCluster() as cluster, cluster.connect() as client:
         await client.define("map", show="mean(x) as x", per="kind, cell(lat, lon, 1000)")
@@ -81,7 +86,7 @@ async def test_a_report_of_a_cell_has_a_place():
         assert report.attributes["key"] == ", ".join(map(str, report.per))
 
 
-@conversation
+@simulated
 async def test_the_same_definition_keeps_its_state_and_another_needs_replace():
     async with LocalCluster(connection_points=2) as cluster, cluster.connect() as client:
         results = await client.subscribe("condition == 'c'")
@@ -102,7 +107,7 @@ async def test_the_same_definition_keeps_its_state_and_another_needs_replace():
         assert not any(gauge(cluster, name) for name in ("valid_publications", "durable_sessions", "folds"))
 
 
-@conversation
+@simulated
 async def test_a_chain_takes_the_results_that_it_names_and_nothing_else():
     async with LocalCluster(connection_points=2) as cluster, cluster.connect() as client:
         await asyncio.gather(client.define("high", HIGH), client.define("all", show="count() as n"))
@@ -134,7 +139,7 @@ async def test_a_chain_takes_the_results_that_it_names_and_nothing_else():
         ("c", "condition == 'low' then every 1s", "high", "never true for the results of high"),
     ],
 )
-@conversation
+@simulated
 async def test_what_cannot_be_defined_is_refused_with_the_reason(name, text, of, message):
     async with LocalCluster() as cluster, cluster.connect() as client:
         await client.define("high", HIGH)
@@ -150,7 +155,7 @@ async def test_what_cannot_be_defined_is_refused_with_the_reason(name, text, of,
         (Config(durable=Durable(sessions=1)), "cannot run: 1 durable sessions"),
     ],
 )
-@conversation
+@simulated
 async def test_one_condition_too_many(config, message):
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
         await client.define("one", HIGH)
@@ -162,7 +167,7 @@ async def test_one_condition_too_many(config, message):
         await client.define("two", HIGH)
 
 
-@conversation
+@simulated
 async def test_a_rule_beyond_its_limit_fails_visibly_and_can_be_started_again():
     async with LocalCluster(config=Config(folding=FoldingSettings(parts=3))) as cluster, cluster.connect() as client:
         await client.define("c", top=1, by="x asc", within="1h")
@@ -177,7 +182,7 @@ async def test_a_rule_beyond_its_limit_fails_visibly_and_can_be_started_again():
         assert (await anext(results)).what == "restarted"
 
 
-@conversation
+@simulated
 async def test_results_of_the_largest_readings_and_of_overflowing_sums_are_published():
     config = Config(client_limits=ClientLimits(frame_bytes=4096, attributes=12, string_bytes=3900))
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
@@ -189,7 +194,7 @@ async def test_results_of_the_largest_readings_and_of_overflowing_sums_are_publi
         assert [one.attributes.get("x") for one in await valid(client, "sum")] == [None]
 
 
-@conversation
+@simulated
 async def test_a_condition_with_a_full_queue_does_not_wait_for_its_own_results():
     config = Config(flow=Flow(queue_messages=2, publish_window=4))
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
@@ -200,13 +205,13 @@ async def test_a_condition_with_a_full_queue_does_not_wait_for_its_own_results()
         assert exit_point.machine.gauges()["notifications"] == 50  # the readings alone
 
 
-@conversation
+@simulated
 async def test_a_condition_whose_session_is_lost_begins_anew_and_says_so():
     async with LocalCluster() as cluster, cluster.connect() as client:
         await client.define("c", COUNT)
         await client.publish({"station": "a", "x": 1})
         results = await client.subscribe("condition == 'c'")
-        parts = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts
+        parts = machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts
         session = parts.table.by_client_id["condition/c"]
         parts.login.take_over(session, same_instance=True)
         parts.durable_sessions.end(session)
@@ -214,7 +219,7 @@ async def test_a_condition_whose_session_is_lost_begins_anew_and_says_so():
         assert await valid(client, "c") == []
 
 
-@conversation
+@simulated
 async def test_no_client_acts_in_the_name_of_a_condition():
     async with LocalCluster() as cluster:
         with pytest.raises((ConnectionLostError, RefusedError), match="belong to defined conditions"):
@@ -228,7 +233,7 @@ async def test_no_client_acts_in_the_name_of_a_condition():
                     await act(client)
 
 
-@conversation
+@simulated
 async def test_configured_conditions_follow_the_configuration_and_keep_their_state():
     chain = {"of": "count", "filter": "n > 1 then at_most 1 within 1h"}
     config = config_from({"conditions": {"chain": chain, "count": COUNT}})
@@ -239,7 +244,7 @@ async def test_configured_conditions_follow_the_configuration_and_keep_their_sta
             await client.undefine("chain")
         await client.define("own", HIGH)
         cluster._assembly._config = config_from({"conditions": {"count": COUNT}})
-        cluster._assembly.restart_coordinator()
+        restart_coordinator(cluster)
         await states_are(cluster, "running", "running")
         await client.publish({"station": "a", "x": 1})
         assert [one.attributes["n"] for one in await valid(client, "count")] == [3]

@@ -22,10 +22,14 @@ from cluster.folding.query_parser import parse_query
 from cluster.messages import CONNECTION_POINT, Definition, Peer
 from cluster.messages.conditions import Part, PartReport
 from cluster.testing import LocalCluster, local_cluster
-from tests.support.conversation import conversation
-from tests.support.rules.conditions import COUNT, HIGH, gauge, rest, take, valid
+from tests.support.cluster.faults import (
+    gauge,
+    machine_of,
+)
+from tests.support.conversation import simulated
+from tests.support.rules.conditions import COUNT, HIGH, rest, take, valid
 from tests.support.rules.replay import SECOND, arrival_of
-from tests.support.waiting import until
+from tests.support.waiting import deadline, until
 
 STATIONS = range(40)
 
@@ -44,7 +48,7 @@ def cluster_of(size, **folding):
 
 async def divided(cluster, client, name, cores):
     """Wait until a condition is spread evenly. The readings raise no alarm, but show that there are many keys."""
-    async with asyncio.timeout(60):
+    async with deadline():
         while True:
             (found,) = [one for one in await cluster.admin.conditions() if one["name"] == name]
             parts = cluster._assembly.coordinator._shared.stored.conditions[name].parts
@@ -55,7 +59,7 @@ async def divided(cluster, client, name, cores):
             await asyncio.sleep(0.01)
 
 
-@conversation
+@simulated
 async def test_alarms_go_on_when_the_layer_grows_and_shrinks():
     async with cluster_of(1) as cluster, cluster.connect() as client:
         await client.define("high", HIGH)
@@ -94,7 +98,7 @@ async def test_alarms_go_on_when_the_layer_grows_and_shrinks():
         assert await valid(client, "high") == []
 
 
-@conversation
+@simulated
 async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(monkeypatch):
     """They cause more results than the quota of a session allows."""
     hand, waiting = Divisions._hand, []
@@ -119,7 +123,7 @@ async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(mon
             assert own == [1, 2, 3, 4, 5] + [None] * (station == 1)
 
 
-@conversation
+@simulated
 async def test_the_giver_receives_its_former_keys_until_the_cut_is_on_disk(monkeypatch):
     is_stored, waiting = Divisions._is_stored, []
     monkeypatch.setattr(Divisions, "_is_stored", lambda *arguments: waiting.append(arguments))
@@ -141,12 +145,12 @@ async def test_the_giver_receives_its_former_keys_until_the_cut_is_on_disk(monke
         assert await receptions() == len(STATIONS), "each reading goes to one part"
 
 
-@conversation
+@simulated
 async def test_a_new_part_waits_for_the_earlier_results_of_its_keys(monkeypatch):
     async with cluster_of(1) as cluster, cluster.connect() as client:
         await client.define("count", COUNT)
         counts = await client.subscribe("condition == 'count'")
-        (endpoint,) = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine._conditions._endpoints.values()
+        (endpoint,) = machine_of(cluster, Peer(CONNECTION_POINT, 0))._conditions._endpoints.values()
         monkeypatch.setattr(endpoint.runner, "_has_credit", lambda _: False)
         await client.publish_many({"station": one, "x": 1} for one in STATIONS)
         await cluster.admin.scale(connection_points=2)
@@ -161,7 +165,7 @@ async def test_a_new_part_waits_for_the_earlier_results_of_its_keys(monkeypatch)
         assert all([one.attributes["n"] for one in found if one.per == station] == [1, 2, 3] for station in STATIONS)
 
 
-@conversation
+@simulated
 async def test_retiring_and_replacing_reach_all_parts():
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("high", "x is number then when x > 5 per station, city")
@@ -176,7 +180,7 @@ async def test_retiring_and_replacing_reach_all_parts():
         assert gauge(cluster, "durable_sessions") == 1
 
 
-@conversation
+@simulated
 async def test_a_chain_of_divided_conditions_keeps_the_order_of_each_key():
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("count", COUNT)
@@ -192,7 +196,7 @@ async def test_a_chain_of_divided_conditions_keeps_the_order_of_each_key():
             assert [one.attributes["total"] for one in found if one.per == station] == [1, 3, 6, 10, 15]
 
 
-@conversation
+@simulated
 async def test_why_and_warnings_take_all_parts_for_one_condition():
     async with cluster_of(3) as cluster, cluster.connect("wall") as client:
         await client.define("high", HIGH)
@@ -215,7 +219,7 @@ async def test_why_and_warnings_take_all_parts_for_one_condition():
                     assert found["delivery"]["code"] == "before_subscription"
 
 
-@conversation
+@simulated
 async def test_a_new_part_keeps_the_permission_of_the_definer():
     users = {
         "roles": {"own": {"receive": "station < 20", "define": "own"}, "all": {"receive": "all", "publish": "all"}},
@@ -238,7 +242,7 @@ async def test_a_new_part_keeps_the_permission_of_the_definer():
         assert [one.what for one in await take(alarms, 21)] == ["left"] * 20 + ["restarted"]
 
 
-@conversation
+@simulated
 async def test_the_list_says_why_a_condition_runs_on_one_core():
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("best", "x is number then top 3 by x desc within 1h")

@@ -7,11 +7,11 @@ import pytest
 from cluster.config import Config, FilterSettings
 from cluster.errors import FilterError
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.rules.conditions import rest
 
 
-@conversation
+@simulated
 async def test_a_condition_may_be_as_large_as_the_configuration_allows():
     config = Config(filters=FilterSettings(predicates=100))
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
@@ -21,7 +21,7 @@ async def test_a_condition_may_be_as_large_as_the_configuration_allows():
         assert len(await rest(results)) == 1
 
 
-@conversation
+@simulated
 async def test_a_shown_value_whose_name_is_too_long_for_an_attribute_is_refused():
     async with LocalCluster() as cluster, cluster.connect() as client:
         with pytest.raises(FilterError, match="name it with 'as'"):

@@ -6,8 +6,9 @@ import pytest
 
 from cluster.errors import FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
-from tests.support.rules.conditions import gauge, rest, states_are, take, valid
+from tests.support.cluster.faults import gauge
+from tests.support.conversation import simulated
+from tests.support.rules.conditions import rest, states_are, take, valid
 from tests.unit.conditions.permissions_support import ROLES, as_user, users
 
 SUM = "x is number then show sum(x) as x"
@@ -18,7 +19,7 @@ def values(notifications):
     return [one.attributes.get("x", one.what) for one in notifications]
 
 
-@conversation
+@simulated
 async def test_who_may_define_what():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "ana") as ana, as_user(cluster, "boss") as boss:
         await boss.define("city", SUM)
@@ -54,7 +55,7 @@ async def test_who_may_define_what():
     ],
 )
 @pytest.mark.parametrize("durable", [False, True])
-@conversation
+@simulated
 async def test_who_gets_which_results(user, expected, durable):
     async with LocalCluster(users=users()) as cluster, cluster.connect("boss/1", user="boss") as boss:
         await boss.define("city", SUM)
@@ -69,7 +70,7 @@ async def test_who_gets_which_results(user, expected, durable):
                 assert {one.attributes["condition"]: one.attributes["x"] for one in await rest(stream)} == expected
 
 
-@conversation
+@simulated
 async def test_a_condition_follows_its_definers_permission():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "boss") as boss:
         async with as_user(cluster, "ana") as ana:
@@ -87,7 +88,7 @@ async def test_a_condition_follows_its_definers_permission():
         assert gauge(cluster, "durable_sessions") == 0
 
 
-@conversation
+@simulated
 async def test_a_rule_is_shared_only_among_equal_permissions_also_when_they_change():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "ana") as ana, as_user(cluster, "boss") as boss:
         part, whole = await ana.subscribe(f"{SUM} shared"), await boss.subscribe(f"{SUM} shared")
@@ -99,7 +100,7 @@ async def test_a_rule_is_shared_only_among_equal_permissions_also_when_they_chan
         assert values(await rest(part)) == [100]
 
 
-@conversation
+@simulated
 async def test_what_waits_on_disk_is_withheld_when_the_permission_is_gone():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "boss") as boss:
         await boss.define("city", f"{SUM}, min(district) as district")
@@ -111,7 +112,7 @@ async def test_what_waits_on_disk_is_withheld_when_the_permission_is_gone():
             assert values(await rest(await guest.subscribe("condition == 'city' or x == 1"))) == [1]
 
 
-@conversation
+@simulated
 async def test_a_restricted_publisher_cannot_address_another_permission():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "ana") as ana:
         with pytest.raises(RejectedError, match="only the cluster publishes condition_scope"):
@@ -120,7 +121,7 @@ async def test_a_restricted_publisher_cannot_address_another_permission():
 
 @pytest.mark.parametrize("text", ["x > 0", "x > $low", "x > 0 then only x > 0", "x > 0 or condition == 'other'"])
 @pytest.mark.parametrize("durable", [False, True])
-@conversation
+@simulated
 async def test_a_permission_that_names_a_condition_adds_no_results_to_a_filter_for_readings(text, durable):
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "boss") as boss:
         await boss.define("city", SUM)
@@ -132,7 +133,7 @@ async def test_a_permission_that_names_a_condition_adds_no_results_to_a_filter_f
             assert await rest(await guest.subscribe("x > 1", initial="valid")) == []
 
 
-@conversation
+@simulated
 async def test_a_roles_limit_of_conjunctions_holds_for_conditions_and_shared_rules():
     document = users() | {"roles": ROLES | {"three": ROLES["three"] | {"limits": {"conjunctions": 2}}}}
     text = "a > 1 or b > 1 or c > 1 then every 1s"
@@ -147,7 +148,7 @@ async def test_a_roles_limit_of_conjunctions_holds_for_conditions_and_shared_rul
     ("receive", "granted"),
     [("condition != 'faulty'", []), ("exists condition", []), ("condition starts_with 'ci'", [100, 101])],
 )
-@conversation
+@simulated
 async def test_a_role_gets_results_only_of_conditions_that_it_names(receive, granted):
     document = users() | {"roles": ROLES | {"public": {"receive": receive}}}
     async with LocalCluster(users=document) as cluster, as_user(cluster, "boss") as boss:

@@ -22,7 +22,7 @@ from cluster.wire.content import take_content
 from cluster.wire.frames import Facts
 from cluster.wire.results import PER_ATTRIBUTE, per_text
 from tests.support import manual
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.mqtt.scripted import Scripted
 from tests.support.mqtt.world import MqttWorld
 from tests.support.rules.conditions import rest, valid
@@ -42,7 +42,7 @@ def temperatures(notifications):
 
 
 @pytest.mark.parametrize("durable", [False, True])
-@conversation
+@simulated
 async def test_a_role_gets_the_alarms_of_its_own_key(durable, caplog):
     async with (
         LocalCluster(users=users()) as cluster,
@@ -75,7 +75,7 @@ async def test_a_role_gets_the_alarms_of_its_own_key(durable, caplog):
         ("only t < mean(t) per shed", []),
     ],
 )
-@conversation
+@simulated
 async def test_only_a_state_for_each_key_is_proof(rule, expected, caplog):
     async with (
         LocalCluster(users=users()) as cluster,
@@ -90,7 +90,7 @@ async def test_only_a_state_for_each_key_is_proof(rule, expected, caplog):
     assert ("add farm to the condition's `per`" in caplog.text) == (not expected)
 
 
-@conversation
+@simulated
 async def test_a_chain_is_no_proof_and_the_remedy_in_the_warning_works(caplog):
     async with (
         LocalCluster(users=users()) as cluster,
@@ -113,7 +113,7 @@ async def test_a_chain_is_no_proof_and_the_remedy_in_the_warning_works(caplog):
 
 
 @pytest.mark.parametrize("receive", [NORTH, f"{NORTH} and (missing condition or condition == 'warm')"])
-@conversation
+@simulated
 async def test_a_subscriber_learns_that_its_alarms_were_discarded(receive):
     async with (
         LocalCluster(users=users(receive)) as cluster,
@@ -128,7 +128,7 @@ async def test_a_subscriber_learns_that_its_alarms_were_discarded(receive):
         assert temperatures(await rest(stream)) == [10, 10, "restarted", 10], "the second result ends the alarm"
 
 
-@conversation
+@simulated
 async def test_a_customer_gets_no_notices_of_the_conditions_of_another():
     roles = {
         "customer": {"receive": "customer == '{user}'", "define": "own"},
@@ -159,7 +159,7 @@ def test_readers_that_do_not_know_the_proof_remove_it():
     assert attributes.keys() == {*READINGS[1], "condition", "condition_scope", "what", "at", "key"}
 
 
-@conversation
+@simulated
 async def test_a_queued_result_is_not_granted_by_a_later_definition():
     async with LocalCluster(users=users("all")) as cluster, cluster.connect("boss", user="boss") as boss:
         async with cluster.connect("ana", user="ana", durable=True) as ana:
@@ -216,6 +216,7 @@ ROLES = (
 KEYS = ("a", "b", "a, b", "all", "publisher()", "cell(a, b, 500000)", "cell(b, b, 500000), a", "key", "what, a")
 
 
+@pytest.mark.full
 def test_a_granted_result_has_no_reading_behind_it_that_the_role_may_not_see():
     rng, pack, granted = random.Random(1), msgspec.msgpack.encode, 0
     permissions = [Permission("u", "r", Role(receive=text)) for text in ROLES]
@@ -256,7 +257,7 @@ def test_a_role_that_grants_a_condition_without_its_restriction_is_warned_about(
     assert len(role_warnings({"r": Role(receive=receive)})) == warns
 
 
-@conversation
+@simulated
 async def test_the_example_of_the_manual():
     config, file = map(yaml.safe_load, manual.blocks(manual.marked("reference/conditions.md", "alarms"), "yaml"))
     document = users() | {"users": {"boss": {"role": "operator"}, "acme": {"role": "customer"}}}

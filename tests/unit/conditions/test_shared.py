@@ -8,9 +8,10 @@ from cluster.config import Config, FoldingSettings, ValidSettings
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
 from cluster.wire.results import SHARED_ATTRIBUTE
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import gauge
+from tests.support.conversation import simulated
 from tests.support.mqtt.site import PERSISTENT, Site
-from tests.support.rules.conditions import COUNT, gauge, rest, states_are, take, valid
+from tests.support.rules.conditions import COUNT, rest, states_are, take, valid
 
 
 def seen(one):
@@ -25,7 +26,7 @@ def seen(one):
         {"show": "mean(x), count()", "per": "station"},
     ],
 )
-@conversation
+@simulated
 async def test_a_shared_rule_tells_what_a_private_one_does_and_nobody_else_notices(rule):
     async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as client:
         shared, own = await client.subscribe(shared=True, **rule), await client.subscribe(**rule)
@@ -35,7 +36,7 @@ async def test_a_shared_rule_tells_what_a_private_one_does_and_nobody_else_notic
         assert len(await rest(plain)) == 3
 
 
-@conversation
+@simulated
 async def test_subscribers_share_one_state_and_a_newcomer_gets_it_first():
     async with LocalCluster(connection_points=2) as cluster:
         async with cluster.connect() as first:
@@ -53,7 +54,7 @@ async def test_subscribers_share_one_state_and_a_newcomer_gets_it_first():
                 await counts.current()
 
 
-@conversation
+@simulated
 async def test_the_lease_ends_only_when_no_session_has_the_subscription():
     config = Config(folding=FoldingSettings(shared_lease_s=2))
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
@@ -79,7 +80,7 @@ def test_the_lease_follows_a_restored_session_and_ends_with_it():
 
 
 @pytest.mark.parametrize("text", ["x > $limit then every 1s shared", "true then only x > $limit shared"])
-@conversation
+@simulated
 async def test_a_context_cannot_be_shared(text):
     async with LocalCluster() as cluster, cluster.connect() as client:
         with pytest.raises(FilterError, match="belongs to one client"):
@@ -87,7 +88,7 @@ async def test_a_context_cannot_be_shared(text):
         assert await client.conditions() == []
 
 
-@conversation
+@simulated
 async def test_shared_rules_leave_room_for_other_valid_publications_and_known_keys_stay_current():
     async with LocalCluster(config=Config(valid=ValidSettings(publications=8))) as cluster, cluster.connect() as client:
         await client.subscribe(f"{COUNT} shared")
@@ -99,14 +100,14 @@ async def test_shared_rules_leave_room_for_other_valid_publications_and_known_ke
         assert len(await valid(client, "c")) == 2
 
 
-@conversation
+@simulated
 async def test_why_judges_a_reading_by_the_filter_before_a_shared_rule():
     async with LocalCluster() as cluster, cluster.connect("wall") as client:
         counts = await client.subscribe(f"{COUNT} shared")
         assert (await cluster.admin.why({"x": 1}, client_id="wall", number=counts.id))["matches"]
 
 
-@conversation
+@simulated
 async def test_fit_survives_a_context_filter_that_looks_like_a_shared_rule():
     async with LocalCluster() as cluster, cluster.connect("wall") as client:
         await client.set_context(x="a")

@@ -13,7 +13,7 @@ from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
 from cluster.testing import LocalCluster
 from cluster.users.document import Limits
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.site import PERSISTENT
 from tests.support.waiting import take, until
@@ -37,7 +37,7 @@ def test_a_default_broker_accepts_more_than_a_thousand_persistent_devices():
 
 
 @pytest.mark.slow
-@conversation
+@simulated
 async def test_the_alarms_of_a_fleet_fit_the_defaults():
     config, count = config_from({"conditions": {"warm": "exists temp then when temp > 8 per truck"}}), 10_500
     async with LocalCluster(config=config) as cluster, cluster.connect() as trucks:
@@ -56,7 +56,7 @@ async def test_the_alarms_of_a_fleet_fit_the_defaults():
 
 
 @pytest.mark.parametrize("policy", ["drop_oldest", "block"])
-@conversation
+@simulated
 async def test_the_timers_of_a_fleet_fire_in_batches_and_no_result_is_dropped(monkeypatch, policy):
     monkeypatch.setattr(folds, "TIMERS_PER_TICK", 10)
     sizes, push = [], folds.Folds.push
@@ -88,7 +88,7 @@ def test_the_largest_default_session_can_move():
 
 
 @pytest.mark.parametrize(("count", "admitted", "setting"), [(None, 2, "session_bytes"), (3, 3, "sessions")])
-@conversation
+@simulated
 async def test_a_count_of_sessions_replaces_their_memory_limit(count, admitted, setting):
     async with LocalCluster(config=Config(durable=Durable(sessions=count, session_bytes=16 << 10))) as cluster:
         for number in range(admitted):

@@ -6,11 +6,11 @@ import time
 
 from cluster.config import config_from
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.waiting import take
 
 
-@conversation
+@simulated
 async def test_a_connected_publisher_that_cannot_be_asked_holds_no_timer():
     async with (
         LocalCluster(connection_points=2, config=config_from({"folding": {"grace_ms": 100}})) as cluster,

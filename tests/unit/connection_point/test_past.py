@@ -14,6 +14,9 @@ from cluster.errors import FilterError, RefusedError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
 from tests.support import manual
+from tests.support.cluster.faults import (
+    machine_of,
+)
 from tests.support.conversation import conversation
 
 
@@ -109,13 +112,14 @@ async def test_a_gap_ends_a_subscription_but_not_a_running_condition(monkeypatch
         plain = await client.subscribe("exists temp", since="1h")
         await plain.caught_up()
         monkeypatch.setattr(replays, "missing_rows", lambda *_: (1, "a power failure"))
-        cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts.replays.recover()
+        machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts.replays.recover()
         with pytest.raises(RefusedError, match="a power failure"):
             await anext(plain)
         await client.publish({"truck": "a", "temp": 9})
         assert (await anext(alarms)).attributes["what"] == "entered"
 
 
+@pytest.mark.full
 @conversation
 async def test_a_slow_reader_of_the_past_delays_no_publisher_and_loses_nothing():
     async with (

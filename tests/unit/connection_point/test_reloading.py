@@ -10,7 +10,8 @@ from cluster.config.changes import LIVE_LIMITS
 from cluster.connection_point.durable.session import DurableSession
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
+from tests.support.waiting import deadline
 
 PADDING = {"text": "x" * 1000}
 
@@ -149,7 +150,7 @@ LOW_LIMITS = {
 }
 
 
-@conversation
+@simulated
 async def test_a_replay_reads_batches_that_fit_a_lowered_queue():
     async with LocalCluster() as cluster:
         site = Site(cluster, None, {"durable.queue_bytes": 65536})
@@ -159,13 +160,13 @@ async def test_a_replay_reads_batches_that_fit_a_lowered_queue():
 
 @pytest.mark.parametrize("direction", ["lowered", "raised"])
 @pytest.mark.parametrize("key", [f"{section}.{name}" for section, names in LIVE_LIMITS.items() for name in names])
-@conversation
+@simulated
 async def test_a_reloaded_limit_applies(key, direction):
     (low, probe), (section, name) = LOW_LIMITS[key], key.split(".")
     high = 1000 if key == "folding.conditions" else 500_000
     before, after = (high, low) if direction == "lowered" else (low, high)
     config = config_from({section: {name: before}})
-    async with asyncio.timeout(10), LocalCluster(config=config) as cluster, contextlib.AsyncExitStack() as stack:
+    async with deadline(), LocalCluster(config=config) as cluster, contextlib.AsyncExitStack() as stack:
         site = Site(cluster, stack, {key: after})
         site.client = await site.connect()
         assert await probe(site) == (direction == "lowered")

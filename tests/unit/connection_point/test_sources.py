@@ -15,7 +15,12 @@ from cluster.connection_point.interest import known_sources, own_sources, tracke
 from cluster.errors import FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
 from tests.support import manual
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import (
+    connection_points_of,
+    machine_of,
+)
+from tests.support.conversation import simulated
+from tests.support.waiting import deadline
 
 
 @pytest.fixture(autouse=True)
@@ -25,7 +30,7 @@ def short_delays(monkeypatch):
 
 
 async def until(source, condition):
-    async with asyncio.timeout(10):
+    async with deadline():
         async for interest in source:
             if condition(interest):
                 return
@@ -35,7 +40,7 @@ async def asleep(source):
     await until(source, lambda interest: not interest.wanted)
 
 
-@conversation
+@simulated
 async def test_the_cupus_source_wakes_for_the_box_around_it_and_not_for_another():
     """CUPUS (Antonić et al. 2015, section 2.1): a sensor in Zagreb, and subscriptions for NO2 above 40."""
     async with (
@@ -57,7 +62,7 @@ async def test_the_cupus_source_wakes_for_the_box_around_it_and_not_for_another(
         assert source.withheld == 1
 
 
-@conversation
+@simulated
 async def test_passive_and_own_subscriptions_wake_nobody_but_receive():
     async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("log") as log:
         passive = await log.subscribe("true", wakes=False)
@@ -75,7 +80,7 @@ async def test_passive_and_own_subscriptions_wake_nobody_but_receive():
         await asyncio.wait_for(source.until_wanted(), 10)
 
 
-@conversation
+@simulated
 async def test_durable_sessions_count_while_offline_and_keep_wakes():
     async with LocalCluster(connection_points=2) as cluster, cluster.connect("sensor") as sensor:
         async with cluster.connect("archive", durable=True) as archive:
@@ -89,7 +94,7 @@ async def test_durable_sessions_count_while_offline_and_keep_wakes():
             assert (resumed.policy, list(archive.held.values())) == ("block", ["exists no2"])
 
 
-@conversation
+@simulated
 async def test_a_condition_wakes_its_input_and_a_shared_rule_too():
     async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("city") as city:
         no2, o3, other = [await sensor.advertise(topic=name, others=True) for name in ("no2", "o3", "other")]
@@ -100,7 +105,7 @@ async def test_a_condition_wakes_its_input_and_a_shared_rule_too():
         assert (o3.wanted, other.wanted) == (True, False)
 
 
-@conversation
+@simulated
 async def test_a_reading_that_was_not_announced_is_rejected():
     async with LocalCluster() as cluster, cluster.connect() as sensor:
         source = await sensor.advertise({"station": 28, "wind": {"speed": (0, None)}}, no2=(0, 400), kind=["a", "b"])
@@ -122,7 +127,7 @@ async def test_a_reading_that_was_not_announced_is_rejected():
             await source.until_wanted()
 
 
-@conversation
+@simulated
 async def test_a_moving_source_is_wanted_in_the_subscribed_cell():
     async with LocalCluster() as cluster, cluster.connect("bus") as bus, cluster.connect("map") as viewer:
         await viewer.subscribe("near(lat, lon, 40.415, -3.705, 300)")
@@ -135,7 +140,7 @@ async def test_a_moving_source_is_wanted_in_the_subscribed_cell():
         assert not source.wanted
 
 
-@conversation
+@simulated
 async def test_detail_merges_the_filters_of_all_connection_points():
     async with (
         LocalCluster(connection_points=2) as cluster,
@@ -154,7 +159,7 @@ async def test_detail_merges_the_filters_of_all_connection_points():
         await until(source, lambda interest: interest.filter.text == "o3 > 100")
 
 
-@conversation
+@simulated
 async def test_fresh_retains_a_reading_of_a_sleeping_source():
     async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect() as late:
         source = await sensor.advertise(no2=float, fresh="10m")
@@ -174,7 +179,7 @@ USERS = {
 }
 
 
-@conversation
+@simulated
 async def test_roles_apply_to_announcements_and_subscriptions(caplog):
     caplog.set_level(logging.WARNING, "kittiwake")
     async with LocalCluster(users=USERS) as cluster:
@@ -196,7 +201,7 @@ async def test_roles_apply_to_announcements_and_subscriptions(caplog):
             await client.close()
 
 
-@conversation
+@simulated
 async def test_sources_beyond_the_limits_are_always_wanted(caplog):
     config = Config(client_limits=ClientLimits(sources=2, cluster_sources=3))
     async with LocalCluster(config=config) as cluster, cluster.connect() as first, cluster.connect() as second:
@@ -208,7 +213,7 @@ async def test_sources_beyond_the_limits_are_always_wanted(caplog):
             await first.advertise(name="x" * 5000)
 
 
-@conversation
+@simulated
 async def test_all_sources_wake_while_the_comparison_is_behind(monkeypatch):
     monkeypatch.setattr(known_sources, "BEHIND_MS", 0)
     async with LocalCluster() as cluster, cluster.connect() as sensor, cluster.connect() as viewer:
@@ -222,7 +227,7 @@ async def test_all_sources_wake_while_the_comparison_is_behind(monkeypatch):
         assert asked.wanted
 
 
-@conversation
+@simulated
 async def test_the_manuals_sensor_sleeps_and_wakes_as_stated():
     page = manual.page("reference/sources.md")
     loop, bus, _ = manual.blocks(page, "python")
@@ -236,7 +241,7 @@ async def test_the_manuals_sensor_sleeps_and_wakes_as_stated():
         await names["ride"]()
         await viewer.subscribe_many(sleeps)
         sensor = asyncio.create_task(names["run"]())
-        point = cluster._assembly.roles[cluster._assembly.connection_points()[0]].machine
+        point = machine_of(cluster, connection_points_of(cluster)[0])
         async for _, card in viewer.sources("station == 28"):
             assert card.publisher == "station-28"
             break
@@ -246,7 +251,7 @@ async def test_the_manuals_sensor_sleeps_and_wakes_as_stated():
         await asyncio.wait([sensor])
 
 
-@conversation
+@simulated
 async def test_awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_returns():
     async with LocalCluster() as cluster, cluster.connect() as viewer:
         async with cluster.connect() as tidy:
@@ -263,10 +268,10 @@ async def test_awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_retur
             await second.awake(10)
 
 
-@conversation
+@simulated
 async def test_a_connection_point_does_not_idle_while_sources_wait_to_be_narrowed(monkeypatch):
     async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("map") as viewer:
-        point = cluster._assembly.roles[cluster._assembly.connection_points()[0]].machine
+        point = machine_of(cluster, connection_points_of(cluster)[0])
         subscription = await viewer.subscribe("exists no2")
         source = await sensor.advertise(no2=float)
         with monkeypatch.context() as patch:

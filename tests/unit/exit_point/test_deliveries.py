@@ -90,6 +90,7 @@ def with_sorted_numbers(message):
     return replace(message, numbers=[sorted(unpack(UINT32, one)) for one in numbers])
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("limit", [0, 10**6], ids=["numpy", "small"])
 def test_messages_tokens_and_outcomes_are_those_of_the_plain_loop(monkeypatch, limit, shared):

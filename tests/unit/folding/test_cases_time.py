@@ -269,6 +269,7 @@ def test_a_case(case, mode):
     check(case, mode)
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("mode", ["durable", "shared"])
 @pytest.mark.parametrize("case", OUTAGES, ids=str)
 def test_an_outage_of_the_broker(case, mode):

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.support.cluster.durable import QUICK, gauge
+from tests.support.cluster.durable import QUICK
+from tests.support.cluster.faults import gauge
 from tests.support.rules.cases import MIDNIGHT_S, MODES, Case, Reading, SimulatedCluster, check, series
 from tests.support.rules.conditions import take, valid
 
@@ -147,6 +148,7 @@ def test_a_case(case, mode):
     check(case, mode)
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize(
     "rule",

@@ -140,6 +140,7 @@ def test_a_retired_key_releases_its_memory():
     assert (budget.size, list(fold.awaited)) == (size, [])
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "rule",
     [

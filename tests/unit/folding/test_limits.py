@@ -51,6 +51,7 @@ def feed(fold, count, key_count=20, first=0):
         yield fold.take(Arrival("p", 1, number, now_us, payload), msgspec.msgpack.decode(payload), now_us)
 
 
+@pytest.mark.full(after=4)
 @pytest.mark.parametrize("rule", GROWING)
 def test_the_estimate_is_close_to_the_real_memory(rule) -> None:
     fold = Fold(parse_query(rule), START_US)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import datetime
-import inspect
+import typing
+from types import SimpleNamespace
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -213,7 +214,10 @@ def test_editors_know_what_goes_together(rule: str) -> None:
     assert needed == {rule, *NEEDED.get(rule, ())}
     common = ("ordered", "at", "late", "shared", "lifetime", "since", "before", "warm", "partial")
     assert set(known.__annotations__) == {rule, *OPTIONS[rule], *common}
-    assert inspect.getsource(SubscribeMethod).count(f"Unpack[keywords.{name}]") == 1
+    # A protocol has no implementation to pass, and the overloads are registered by name.
+    method = SimpleNamespace(__module__=SubscribeMethod.__module__, __qualname__="SubscribeMethod.__call__")
+    accepted = [one.__annotations__.get("rule") for one in typing.get_overloads(method)]
+    assert accepted.count(f"Unpack[keywords.{name}]") == 1
 
 
 @pytest.mark.parametrize(

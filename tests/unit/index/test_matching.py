@@ -201,6 +201,7 @@ def test_results_larger_than_expected_are_complete() -> None:
     check_index(index)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("clients", [3, 100])
 @pytest.mark.parametrize("apart", [False, True])
 def test_few_and_many_hits_are_read_in_order(clients: int, apart: bool) -> None:

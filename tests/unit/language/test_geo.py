@@ -70,6 +70,7 @@ def test_distance_agrees_with_vectors() -> None:
         assert geo.metres_between(*one, *other) == pytest.approx(chord_metres(one, other), rel=1e-9, abs=0.2)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_the_box_around_a_circle_leaves_out_no_place(seed: int) -> None:
     rng = random.Random(seed)

@@ -13,7 +13,7 @@ from cluster.users.document import Role
 from cluster.users.permission import Permission
 from cluster.wire.content import Content, content_attributes, take_content
 from cluster.wire.origin import Origin, origin_attributes, origin_of
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 
 MADRID = Origin("madrid-3f9a61c2", "station-28", 2**63 + 5, 17, 1_700_000_000.25)
 
@@ -32,7 +32,7 @@ def test_an_origin_ignores_values_that_an_application_uses_otherwise():
     assert origin_of({"origin.cluster": "a-1", "origin.time": "08:15"}) == Origin("a-1")
 
 
-@conversation
+@simulated
 async def test_only_a_role_with_carry_publishes_an_origin():
     roles = {"open": {"publish": "all", "receive": "all"}, "link": {"publish": "all", "carry": True}}
     users = {"roles": roles, "users": {"ana": {"role": "open"}, "madrid": {"role": "link"}}}

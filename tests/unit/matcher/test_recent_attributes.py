@@ -51,6 +51,7 @@ def test_what_was_long_ago_is_forgotten() -> None:
     assert HALF <= lately.seen().readings <= 2 * HALF
 
 
+@pytest.mark.full
 def test_a_client_is_told_whether_its_filter_can_match() -> None:
     async def main() -> None:
         async with (

@@ -223,6 +223,7 @@ def test_a_client_that_publishes_and_goes_loses_nothing() -> None:
     in_cluster(body, config=Config(flow=Flow(publish_window=16)))
 
 
+@pytest.mark.full
 def test_users_and_their_permissions() -> None:
     users = {
         "roles": {"station": {"publish": 'topic starts_with "air/"', "receive": 'topic == "air/28"'}},

@@ -18,6 +18,10 @@ from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacke
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
+from tests.support.cluster.faults import (
+    connection_points_of,
+    machine_of,
+)
 from tests.support.mqtt.site import PERSISTENT, Site
 from tests.support.mqtt.world import KeptClient, MqttWorld
 
@@ -87,8 +91,8 @@ def test_an_sdk_client_is_finished_unless_its_instance_can_be_resumed(use):
                 await client.publish({"n": 1})
                 assert use != "reads its instance" or client.instance
             await asyncio.sleep(0.01)
-            (peer,) = cluster._assembly.connection_points()
-            return [name for name, _ in cluster._assembly.roles[peer].machine.parts.finished_publishers._waiting]
+            (peer,) = connection_points_of(cluster)
+            return [name for name, _ in machine_of(cluster, peer).parts.finished_publishers._waiting]
 
     assert asyncio.run(publish()) == (["job"] if use == "once" else [])
 
@@ -216,12 +220,14 @@ def converse(seed):
     assert [payload for _, payload in live.got] == [payload for _, payload in past.got] == sent
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.usefixtures("at_once")
 @pytest.mark.parametrize("seed", sorted({*range(SEEDS), 6, 15}))  # in those two, a recovery delays a cut
 def test_an_immediate_announcement_causes_no_duplicate(seed):
     converse(seed)
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("at_once")
 def test_a_replay_that_deletes_its_marks_before_the_next_cut_is_noticed(monkeypatch):
     def add(_, finished, now_us, running):

@@ -55,6 +55,7 @@ def test_the_will_of_a_guest_outlives_its_connection_point(source, event):
     assert watcher.messages() == WILL
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("source", ["tokens", "hook"])
 @pytest.mark.parametrize("change", REVOKED)
 def test_no_will_for_a_guest_that_may_no_longer_publish(source, change):

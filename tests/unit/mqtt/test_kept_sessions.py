@@ -23,9 +23,14 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.reasons import Reason
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
-from tests.support.cluster.durable import crash
+from tests.support.cluster.faults import (
+    connection_points_of,
+    crash,
+    machine_of,
+)
 from tests.support.mqtt.device import Device
 from tests.support.mqtt.steps import in_cluster
+from tests.support.waiting import deadline
 from tests.unit.mqtt.kept_sessions_support import HOUR, publish
 
 
@@ -106,9 +111,7 @@ def test_a_session_ends_when_the_client_says_so() -> None:
         fifth = await Device().connect(other, "phone", clean_start=False)
         assert (await fourth.get(DisconnectPacket)).reason == Reason.SESSION_TAKEN_OVER
         assert fifth.answer.reason == 0
-        found = cluster._assembly.roles[cluster._assembly.connection_points()[0]].machine.parts.resident_sessions.find(
-            "short"
-        )
+        found = machine_of(cluster, connection_points_of(cluster)[0]).parts.resident_sessions.find("short")
         assert found is not None
         assert found.expires_s == 3600
 
@@ -178,9 +181,9 @@ def test_a_connection_point_dies(crashed: int) -> None:
         phone = await Device().connect(other, "phone", **kept)
         await publish(other, b"1")
         await phone.get(PublishPacket)  # left unacknowledged
-        crash(cluster, cluster._assembly.connection_points()[crashed])
+        crash(cluster, connection_points_of(cluster)[crashed])
         await phone.ended()
-        async with asyncio.timeout(10):
+        async with deadline():
             while (status := await cluster.admin.status())["state"] != "serving" or not status["recoveries"]:
                 await asyncio.sleep(0.01)
         phone = await Device().connect(other, "phone", **kept)

@@ -52,6 +52,7 @@ def all_received(seed):
     return [(fleet.got(number), fleet.got(number, PubackPacket)) for number in range(5)]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_fast_codecs_change_nothing_that_clients_get(seed, monkeypatch):
     fast = all_received(seed)
@@ -78,6 +79,7 @@ def test_flat_payloads_are_read_like_any_other(monkeypatch):
     assert flat == read()
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_device_with_little_credit_loses_nothing_and_keeps_its_order_while_a_matcher_dies(seed):
     rng = random.Random(seed)

@@ -105,6 +105,7 @@ def test_the_fast_encoder_builds_the_same_retained_messages(qos, monkeypatch):
     assert [packet.retain for packet in fast] == [True] * 19
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("option", ["", " shared"])
 def test_a_rule_reports_more_keys_at_once_than_the_queue_holds(option):
     fleet = Fleet(1, Flow(queue_messages=100))

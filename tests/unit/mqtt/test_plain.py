@@ -25,6 +25,7 @@ from tests.support.mqtt.steps import connected, tick_all, welcome
 TOPICS = ["a", "a/b", "a/ñ", "a/b/c", "a/x/y/c", "ab", " a", "$own/x", "$SYS/broker/x", "a/" + "x" * 254]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("version", [4, 5])
 @pytest.mark.parametrize(
     "settings", [MqttSettings(), MqttSettings(string_bytes=600, attributes=2), MqttSettings(frame_bytes=4096)]
@@ -83,6 +84,7 @@ def notify(rng, sizes):
     )
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(("version", "limit"), [(4, None), (5, None), (5, 129), (5, 131), (5, 16_380)])
 def test_a_plain_packet_is_written_like_any_other(version, limit, monkeypatch):
     def written():
@@ -123,6 +125,7 @@ def test_tokens_that_nobody_waits_for_return_with_the_tick():
     assert fleet.gauges()["in_flight"] == 0
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(
     "change", [Peer(MATCHER, 0), Peer(EXIT_POINT, 0), "matchers", "exit_points", "access_points"], ids=str

@@ -80,6 +80,7 @@ def test_a_bridge_reports_its_state_under_sys(session):
     assert other.messages() == []
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("session", [{}, PERSISTENT])
 @pytest.mark.parametrize("kind", ["json", "binary", "accents"])
 def test_a_packet_of_the_announced_size_is_delivered_and_retained(kind, session):

@@ -244,6 +244,7 @@ def play(seed):
     return counts
 
 
+@pytest.mark.full
 def test_no_device_overtakes_itself_or_is_delivered_twice_while_the_cluster_changes():
     assert sum(count > 1 for seed in range(4) for count in play(seed)) > 10
 

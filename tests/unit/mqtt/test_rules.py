@@ -152,6 +152,7 @@ def test_clearing_a_retained_message_is_no_sign_of_life():
     in_cluster(body, config=SOON)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("version", [4, 5])
 def test_skipped_readings_are_reported_where_no_reading_is_expected(version):
     async def body(_, one, other):

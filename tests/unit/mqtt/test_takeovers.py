@@ -12,6 +12,7 @@ from tests.support.mqtt.steps import send_and_sleep
 SESSIONS = pytest.mark.parametrize("session", [{}, PERSISTENT], ids=["clean", "persistent"])
 
 
+@pytest.mark.full(after=1)
 @SESSIONS
 @pytest.mark.parametrize("earlier", [{}, PERSISTENT], ids=["was clean", "was persistent"])
 @pytest.mark.parametrize("slot", [0, 1])
@@ -39,6 +40,7 @@ def test_a_clean_start_elsewhere_ends_a_persistent_session_that_is_connected():
     assert not site.device("lamp", **PERSISTENT).came[0].session_present
 
 
+@pytest.mark.full(after=1)
 @SESSIONS
 @pytest.mark.parametrize("slots", [(0, 0, 0), (0, 1), (1, 0, 1)])
 def test_a_takeover_does_not_lose_what_the_old_connection_sent_before_connack(session, slots):

@@ -51,6 +51,7 @@ def test_examples(topic_filter: str, topic: str, matches: bool) -> None:
     assert found_by_filter(topic_filter, topic) == matches
 
 
+@pytest.mark.full
 def test_filters_of_our_language_match_what_topic_filters_match() -> None:
     rng = random.Random(1)
     hits = 0

@@ -54,6 +54,7 @@ def test_a_finishing_writer_keeps_its_slot_alive_between_requests(disk: LocalDis
     assert beats == [2 * MERGE_COUNT, *range(2 * MERGE_COUNT, MERGE_COUNT, -1)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_retired", [False, True])
 def test_an_exit_point_deletes_replaced_segments_before_it_ends(
     disk: LocalDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_retired: bool

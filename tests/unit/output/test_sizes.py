@@ -329,6 +329,7 @@ def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its
         rows += 32
 
 
+@pytest.mark.full
 def test_what_merging_has_used_is_given_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("actors.storage.output_writer.STEP_S", 0.001)
     monkeypatch.setattr("actors.storage.output_writer.TIDY_S", 0.0)
@@ -362,6 +363,7 @@ class _Told:
 # Sets of numbers --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("density", [0.001, 0.3, 0.999, 1.0])
 def test_numbers_are_those_of_a_plain_set(density: float) -> None:
     rng = random.Random(1)

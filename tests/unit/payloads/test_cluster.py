@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import cbor2
 import msgpack
+import pytest
 
 from cluster.config import config_from
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, Will
@@ -75,6 +76,7 @@ async def test_a_preset_and_a_device_file_serve_a_rule_with_a_place(tmp_path):
         assert (await anext(alarms)).attributes["station"] == "shed"
 
 
+@pytest.mark.full
 @conversation
 async def test_aliases_belong_to_the_user_who_declared_them():
     secrets = [str(stored_secret("made"))]

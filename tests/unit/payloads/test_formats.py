@@ -152,6 +152,7 @@ HOSTILE = {
 }
 
 
+@pytest.mark.full(after=4)
 @pytest.mark.parametrize("name", HOSTILE)
 def test_hostile_payloads_need_little_memory_and_give_a_valid_publication(name):
     tracemalloc.start()
@@ -163,6 +164,7 @@ def test_hostile_payloads_need_little_memory_and_give_a_valid_publication(name):
     assert len(AttributePacker().pack(found)) < 100_000
 
 
+@pytest.mark.full
 def test_mutated_payloads_never_raise():
     rng = random.Random(35)
     pack = [{"bn": "a:", "bt": T, "bv": 1, "n": "t", "v": 1.5}, {"n": "s", "vs": "x", "t": -1}]

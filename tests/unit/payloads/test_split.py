@@ -102,6 +102,7 @@ def test_a_message_beyond_the_limits_is_refused(payload, rule, reason):
     assert len(split([{"t": 1}] * READINGS_MAX)) == READINGS_MAX
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("rule", [{}, {"root": "d"}, {"root": "0.d", "numbers": True}, {"preset": "chirpstack"}])
 def test_damaged_payloads_give_valid_readings(rule):
     rng, reader = random.Random(1), splitting(**rule)

@@ -11,7 +11,8 @@ import pytest
 
 from cluster.readings import MadridYear, ReadingsError, ReadingsReport
 from cluster.readings.madrid import QUANTITIES, hour_ends, parse_coordinate, read_stations
-from tests.support.inputs.madrid import HEADER, REAL, STATIONS, row, write
+from tests.support.inputs.madrid import HEADER, STATIONS, row, write
+from tests.support.outside import MADRID_2017, needs_madrid
 
 
 @pytest.fixture
@@ -223,9 +224,10 @@ def test_a_file_alone_finds_its_stations(folder: Path) -> None:
     assert len(list(MadridYear(folder / "feb.csv"))) == 24
 
 
-@pytest.mark.skipif(not REAL.is_dir(), reason="the city's files are not beside the repository")
+@pytest.mark.full
+@needs_madrid
 def test_the_year_2017() -> None:
-    readings = MadridYear(REAL)
+    readings = MadridYear(MADRID_2017)
     time = 0
     quantities = set()
     stations = set()

@@ -220,6 +220,7 @@ def test_tables_as_people_save_them(tmp_path: Path, name: str) -> None:
     assert not readings.report.notes
 
 
+@pytest.mark.full(after=10)
 @pytest.mark.parametrize(
     ("text", "options", "reason"),
     [
@@ -289,6 +290,7 @@ def test_bytes_that_may_be_anything_stay_utf8(data: bytes) -> None:
 # Further on in a file ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_a_column_that_changes_further_on_is_told_with_its_line(tmp_path: Path) -> None:
     rows = SAMPLE_BYTES // 30
     lines = [f"{row % 900 + 100},{'x' * 26}\n" for row in range(rows)]
@@ -343,6 +345,7 @@ def test_tabs_go_without_saying_in_a_file_of_tabs(tmp_path: Path) -> None:
     assert (list(readings), readings.read_as) == ([{"a": 1, "b": 2.5}], "decimal commas")
 
 
+@pytest.mark.full
 def test_a_pipe_is_read_once_as_it_comes(tmp_path: Path) -> None:
     path = tmp_path / "pipe.csv"
     os.mkfifo(path)

@@ -11,7 +11,7 @@ from cluster.errors import ConfigError, NotPermittedError
 from cluster.testing import LocalCluster
 from cluster.users.document import Role, users_from
 from cluster.users.permission import Permission, attribute_warnings, role_warnings
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.rules.conditions import rest
 
 
@@ -64,7 +64,7 @@ def test_a_role_that_gets_the_alarms_of_all_customers_is_reported():
     assert not role_warnings({"r": Role(receive=f'{own} or condition starts_with "{{user.customer}}/"')})
 
 
-@conversation
+@simulated
 async def test_a_changed_attribute_applies_to_open_subscriptions_and_to_conditions():
     def users(customer):
         roles = {"boss": {"publish": "all"}, "own": {"receive": 'customer == "{user.customer}"', "define": "own"}}

@@ -99,6 +99,7 @@ def test_every_valid_user_name_can_log_in_over_mqtt_with_any_client_id(size: int
         assert found.client_id.startswith(f"{name}/{client[:24]}")
 
 
+@pytest.mark.full
 def test_a_short_password_needs_a_flag_and_is_named(path: Path) -> None:  # noqa: F811
     words = ("add", "02:00:00:00:00:01", "--role", "publisher", "--password")
     assert "--weak accepts a shorter one" in user(*words, stdin="mqtt\n").stderr
@@ -212,6 +213,7 @@ def test_devices_that_connect_together_share_one_password_check(edge: Edge, pass
     assert isinstance(edge.heard(late)[0], frames.Welcome), "one wrong password is one failed guess"
 
 
+@pytest.mark.full
 @conversation
 async def test_150_devices_with_persistent_sessions_share_a_login_of_a_default_role() -> None:
     async with LocalCluster(
@@ -224,6 +226,7 @@ async def test_150_devices_with_persistent_sessions_share_a_login_of_a_default_r
         await Device.close_all()
 
 
+@pytest.mark.full
 @conversation
 async def test_anonymous_clients_have_their_role_until_anonymous_access_ends() -> None:
     def users(anonymous: bool) -> dict[str, Any]:

@@ -127,6 +127,7 @@ def test_names_and_roles_that_yaml_takes_for_something_else_are_in_quotes() -> N
             assert users_from(text.encode(), "users.yaml", Path()).users[name].role == role
 
 
+@pytest.mark.full
 def test_any_order_of_changes_gives_the_same_users_as_a_dictionary() -> None:
     chance = random.Random(7)
     for _ in range(8):

@@ -11,7 +11,7 @@ import pytest
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.testing import LocalCluster
 from cluster.users.gate import NOBODY, WRONG
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 
 ROLES = {
     "sensor": {"set": {"station": "{user}"}, "publish": 'kind == "air"'},
@@ -21,7 +21,7 @@ ROLES = {
 USERS = {"roles": ROLES, "users": {"pza": {"role": "sensor"}, "maria": {"role": "district"}, "o": {"role": "operator"}}}
 
 
-@conversation
+@simulated
 async def test_who_says_no_name_is_not_let_in() -> None:
     async with LocalCluster(users=USERS) as cluster:
         with pytest.raises(ConnectionLostError, match=NOBODY) as raised:
@@ -30,7 +30,7 @@ async def test_who_says_no_name_is_not_let_in() -> None:
         assert raised.value.code == "login"
 
 
-@conversation
+@simulated
 async def test_a_user_says_its_name_and_no_password() -> None:
     async with LocalCluster(users=USERS) as cluster:
         async with cluster.connect(user="pza") as client:
@@ -42,7 +42,7 @@ async def test_a_user_says_its_name_and_no_password() -> None:
                 pass
 
 
-@conversation
+@simulated
 async def test_who_asks_for_the_client_id_of_others_gets_nothing_and_takes_nothing() -> None:
     """The id's owner is unaffected, whether its session is live or durable, on the same or another connection point."""
     async with LocalCluster(users=USERS, connection_points=2) as cluster:
@@ -73,7 +73,7 @@ async def test_who_asks_for_the_client_id_of_others_gets_nothing_and_takes_nothi
                 assert [one.attributes["n"] for one in await stream.take(2)] == [0, 1]
 
 
-@conversation
+@simulated
 async def test_a_user_that_is_disabled_is_gone_when_the_call_returns() -> None:
     async with LocalCluster(users=USERS) as cluster:
         client = cluster.connect(user="maria")

@@ -13,8 +13,8 @@ from cluster.config import Config, Flow, OutputSettings
 from cluster.errors import RejectedError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Acknowledge, Instruction, Peer, Publications, Send
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import cut, gauge
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import cut, gauge
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 
 ONLY_AIR = r'^permission: this user publishes only kind == "air"$'
@@ -35,7 +35,7 @@ def sensor(local: LocalCluster, **options: Any) -> Client:
     return local.connect("pza", user="pza", **(QUICK | options))
 
 
-@conversation
+@simulated
 async def test_what_the_role_sets_is_everywhere_and_all_else_is_as_it_was_sent() -> None:
     attributes = {f"a{number}": number for number in range(12)}
     attributes |= {"kind": "air", "station": "forged", "big": 2**64 - 1, "small": -(2**63), "share": 0.1}
@@ -55,7 +55,7 @@ async def test_what_the_role_sets_is_everywhere_and_all_else_is_as_it_was_sent()
         assert [msgspec.msgpack.decode(row.payload) for row in rows] == [expected]
 
 
-@conversation
+@simulated
 async def test_a_refused_publication_keeps_its_place_and_goes_nowhere() -> None:
     config = Config(output=OutputSettings(path="out", all=True))
     async with LocalCluster(users=users(), config=config) as local, operator(local) as reader, sensor(local) as client:
@@ -78,14 +78,14 @@ async def test_a_refused_publication_keeps_its_place_and_goes_nowhere() -> None:
         assert [row.sequence for row in rows] == [1, 5, 7, 8]
 
 
-@conversation
+@simulated
 async def test_who_may_publish_nothing_is_told_so() -> None:
     async with LocalCluster(users=users("none")) as local, sensor(local) as client:
         with pytest.raises(RejectedError, match=r"^permission: this user publishes nothing$"):
             await client.publish({"kind": "air"})
 
 
-@conversation
+@simulated
 async def test_what_the_role_adds_does_not_count_as_the_client_s() -> None:
     """The client repeatedly fills its byte window, while the role's attributes make each publication larger."""
     config = Config(flow=Flow(publish_window_bytes=2000, publish_floor_bytes=1000))
@@ -119,7 +119,7 @@ class Lost:
         self._assembly.instruct = lambda _, instructions: instructions
 
 
-@conversation
+@simulated
 async def test_what_was_taken_before_the_right_was_lost_stands_though_it_is_sent_again() -> None:
     async with LocalCluster(users=users()) as local, operator(local) as reader, sensor(local) as client:
         everything = await reader.subscribe("n > 0")
@@ -138,7 +138,7 @@ async def test_what_was_taken_before_the_right_was_lost_stands_though_it_is_sent
         assert gauge(local, "valid_publications") == 1
 
 
-@conversation
+@simulated
 async def test_what_had_not_got_in_before_the_right_was_lost_is_refused() -> None:
     async with LocalCluster(users=users()) as local, operator(local) as reader, sensor(local) as client:
         everything = await reader.subscribe("n > 0")

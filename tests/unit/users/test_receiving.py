@@ -13,8 +13,13 @@ from cluster.errors import FilterError, RefusedError
 from cluster.language import parse
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import crash, cut, gauge
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import (
+    crash,
+    cut,
+    gauge,
+    is_serving,
+)
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 
 HOME = Peer(CONNECTION_POINT, 0)
@@ -48,7 +53,7 @@ async def take(subscription: Subscription, count: int) -> list[Any]:
     return [one.attributes["n"] for one in [await anext(subscription) for _ in range(count)]]
 
 
-@conversation
+@simulated
 async def test_every_way_to_subscribe_follows_the_permission() -> None:
     async with LocalCluster(users=users(NARROW)) as local, operator(local) as publisher, maria(local) as client:
         text = await client.subscribe("n > 0")
@@ -67,7 +72,7 @@ async def test_every_way_to_subscribe_follows_the_permission() -> None:
         assert await take(text, 1) == [7]
 
 
-@conversation
+@simulated
 async def test_a_change_holds_when_the_command_returns() -> None:
     async with (
         LocalCluster(users=users(WIDE), connection_points=2, matchers=2) as local,
@@ -95,7 +100,7 @@ async def test_a_change_holds_when_the_command_returns() -> None:
             number += 2
 
 
-@conversation
+@simulated
 async def test_valid_publications_are_given_as_the_permission_says() -> None:
     async with LocalCluster(users=users(NARROW), connection_points=2) as local, operator(local) as publisher:
         for number in range(1, 5):
@@ -106,7 +111,7 @@ async def test_valid_publications_are_given_as_the_permission_says() -> None:
             assert await take(await client.subscribe("n > 0", initial="valid"), 1) == [2]
 
 
-@conversation
+@simulated
 async def test_what_waits_for_a_user_that_is_away_is_tested_when_it_is_sent() -> None:
     async with LocalCluster(users=users(WIDE)) as local, operator(local) as publisher:
         async with maria(local, durable=True) as client:
@@ -115,7 +120,7 @@ async def test_what_waits_for_a_user_that_is_away_is_tested_when_it_is_sent() ->
         assert gauge(local, "durable_queued") == 1000
         await local.change_users(users(NARROW))
         crash(local, HOME)
-        await until(lambda: HOME in local._assembly.serving)
+        await until(lambda: is_serving(local, HOME))
         async with maria(local, durable=True) as client:
             assert client.resumed
             subscription = await client.subscribe("n > 0")
@@ -125,7 +130,7 @@ async def test_what_waits_for_a_user_that_is_away_is_tested_when_it_is_sent() ->
             assert await take(subscription, 1) == [2000], "nothing from before it was allowed"
 
 
-@conversation
+@simulated
 async def test_a_permission_holds_over_everything_that_happens_to_a_session() -> None:
     async with (
         LocalCluster(users=users(WIDE), connection_points=2) as local,
@@ -149,7 +154,7 @@ async def test_a_permission_holds_over_everything_that_happens_to_a_session() ->
         assert client.sessions_lost == 0
 
 
-@conversation
+@simulated
 async def test_a_disabled_users_session_waits_and_a_removed_ones_ends() -> None:
     async with LocalCluster(users=users(NARROW)) as local, operator(local) as publisher:
         client = await maria(local, durable=True, reconnect=False)
@@ -169,7 +174,7 @@ async def test_a_disabled_users_session_waits_and_a_removed_ones_ends() -> None:
             assert not client.resumed
 
 
-@conversation
+@simulated
 async def test_sessions_from_before_there_were_users_wait_for_theirs() -> None:
     async with LocalCluster() as local:
         async with local.connect("maria", durable=True) as client:
@@ -178,7 +183,7 @@ async def test_sessions_from_before_there_were_users_wait_for_theirs() -> None:
             await publish(publisher, 1, 2)
         await local.change_users(users(NARROW, without=True))
         crash(local, HOME)
-        await until(lambda: HOME in local._assembly.serving)
+        await until(lambda: is_serving(local, HOME))
         await local.change_users(users(NARROW))
         async with maria(local, durable=True) as client:
             assert client.resumed
@@ -188,7 +193,7 @@ async def test_sessions_from_before_there_were_users_wait_for_theirs() -> None:
             assert await take(subscription, 2) == [1, 3]
 
 
-@conversation
+@simulated
 async def test_why_tells_filter_and_permission_apart() -> None:
     async with LocalCluster(users=users(NARROW)) as local, operator(local) as publisher, maria(local) as client:
         subscription = await client.subscribe("n > 0")
@@ -216,7 +221,7 @@ async def test_why_tells_filter_and_permission_apart() -> None:
         assert found["delivery"]["code"] == "unknown_subscription"
 
 
-@conversation
+@simulated
 async def test_who_may_not_receive_everything_is_not_told_what_is_published() -> None:
     async with LocalCluster(users=users(NARROW)) as local, operator(local) as publisher, maria(local) as client:
         await publish(publisher, 1, 2)

@@ -14,7 +14,7 @@ from cluster.wire.content import Content, content_attributes
 from cluster.wire.origin import Origin, origin_of, write_origin
 from cluster.wire.reserved import CARRIED, INTERNAL, REMOVED
 from cluster.wire.split import readings_in, split_message
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 
 SHIPPED = yaml.safe_load(NEW_FILE)["roles"]
 ROLES = [{"publish": "all"}, {"publish": "exists n"}, {"publish": "all", "set": {"site": 1}}]
@@ -63,7 +63,7 @@ def test_a_link_keeps_the_own_values_of_a_reading_but_not_as_its_identity():
     assert (own["origin.own.publisher"], own["origin.own.sequence"], own["origin.instance"]) == ("boss", 7, "a")
 
 
-@conversation
+@simulated
 async def test_a_restricted_filter_cannot_probe_internal_attributes():
     users = {"roles": {"r": {"receive": "n > 0", "define": "own"}}, "users": {"ana": {"role": "r"}}}
     async with LocalCluster(users=users) as cluster, cluster.connect(user="ana") as ana:
@@ -74,7 +74,7 @@ async def test_a_restricted_filter_cannot_probe_internal_attributes():
             await ana.define("ana/probe", f"{probe} then when n > 1 per all")
 
 
-@conversation
+@simulated
 async def test_the_shipped_role_keeps_a_gateway_from_the_topics_and_keys_of_others():
     users = {"house-7": {"role": "edge"}, "house-8": {"role": "edge"}, "boss": {"role": "operator"}}
     async with (

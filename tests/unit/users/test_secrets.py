@@ -22,6 +22,7 @@ def test_a_made_secret_is_known_by_its_hash() -> None:
     assert not kept.matches("")
 
 
+@pytest.mark.full
 def test_a_chosen_password_is_known_by_its_hash() -> None:
     kept = stored_password("contraseña", bytes(16))
     assert str(kept).startswith("scrypt:15:8:3:AAAAAAAAAAAAAAAAAAAAAA:")

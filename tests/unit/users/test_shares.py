@@ -9,7 +9,7 @@ from cluster.errors import ConnectionLostError, FilterError, RefusedError, Rejec
 from cluster.testing import LocalCluster
 from cluster.users.document import User
 from tests.support.cluster.connection_point import Edge
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.unit.connection_point.users_support import EVERYBODY, greeting
 from tests.unit.connection_point.users_support import users as users_message
 
@@ -29,7 +29,7 @@ async def retain_all(client, *, has_keys=False):
     return count
 
 
-@conversation
+@simulated
 async def test_durable_sessions():
     async with LocalCluster(config=config_from({"durable": {"sessions": 4}}), users=USERS) as cluster:
 
@@ -48,7 +48,7 @@ async def test_durable_sessions():
 @pytest.mark.parametrize("has_keys", [False, True])
 @pytest.mark.parametrize("valid", [{"publications": 16}, {"bytes": 10_000}])
 @pytest.mark.parametrize("users", [USERS, None])
-@conversation
+@simulated
 async def test_retained_publications(users, valid, has_keys):
     async with (
         LocalCluster(config=config_from({"valid": valid}), users=users) as cluster,
@@ -62,7 +62,7 @@ async def test_retained_publications(users, valid, has_keys):
         assert counts[0] // 10 <= counts[1] <= counts[0] // 6 if users else counts[1] == 0
 
 
-@conversation
+@simulated
 async def test_values_that_grow_beyond_the_limit_leave_the_reserve():
     async with (
         LocalCluster(config=config_from({"valid": {"bytes": 10_000}}), users=USERS) as cluster,
@@ -76,7 +76,7 @@ async def test_values_that_grow_beyond_the_limit_leave_the_reserve():
         assert await retain_all(bob, has_keys=True) == 3
 
 
-@conversation
+@simulated
 async def test_the_bytes_of_durable_sessions():
     async with LocalCluster(config=config_from({"durable": {"total_bytes": 40_000}}), users=USERS) as cluster:
         for user in USERS["users"]:
@@ -91,7 +91,7 @@ async def test_the_bytes_of_durable_sessions():
             assert [(await anext(stream)).attributes["n"] for _ in range(4)] == [0, 1, 2, 3]
 
 
-@conversation
+@simulated
 async def test_conditions_and_their_sessions():
     config = config_from({"folding": {"conditions": 4}, "durable": {"sessions": 5}})
     users = USERS | {"roles": {"any": {"receive": "all", "define": "all"}}}
@@ -104,7 +104,7 @@ async def test_conditions_and_their_sessions():
                     await client.define("more", "true then when t > 1 per all")
 
 
-@conversation
+@simulated
 async def test_a_condition_starts_although_a_user_has_all_durable_sessions():
     users = USERS | {"roles": {"any": {"receive": "all", "define": "all"}}}
     async with LocalCluster(config=config_from({"durable": {"sessions": 4}}), users=users) as cluster:
@@ -132,7 +132,7 @@ def test_connections():
     assert edge.bye(silent).code == "too_many"
 
 
-@conversation
+@simulated
 async def test_rule_state():
     async with (
         LocalCluster(config=config_from({"folding": {"bytes": 1 << 20}}), users=USERS) as cluster,

@@ -122,7 +122,7 @@ def test_a_backup_under_load_has_everything_that_was_acknowledged(tmp_path, back
         assert not verify(LocalDisk(folder / "output")).problems
 
     async def story():
-        async with asyncio.timeout(100):
+        async with deadline():
             await serve()
             shutil.rmtree(original)
             assert any(after > before + 1 for before, after in bounds), "nothing was published during a backup"
@@ -286,6 +286,7 @@ async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_r
     assert ("from a backup" in caplog.text, "are lost" in caplog.text) == (True, False)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_restored_condition_reuses_no_number_of_the_original(tmp_path, monkeypatch):
     file = tmp_path / "a.yaml"
@@ -325,6 +326,7 @@ async def test_a_restored_condition_reuses_no_number_of_the_original(tmp_path, m
     assert not verify(LocalDisk(tmp_path / "b/output")).problems
 
 
+@pytest.mark.full
 @conversation
 async def test_an_mqtt_client_learns_how_to_read_the_past_after_a_restore(tmp_path, caplog):
     file = tmp_path / "a.yaml"
@@ -348,6 +350,7 @@ async def test_an_mqtt_client_learns_how_to_read_the_past_after_a_restore(tmp_pa
     assert "messages dropped" not in caplog.text
 
 
+@pytest.mark.full
 @conversation
 async def test_the_time_between_a_backup_and_the_restart_is_a_gap(tmp_path):
     file = tmp_path / "a.yaml"

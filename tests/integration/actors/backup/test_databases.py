@@ -42,6 +42,7 @@ def insert(file, numbers):
             file.execute("INSERT INTO t VALUES (?, zeroblob(100000))", (number,))
 
 
+@pytest.mark.full
 def test_all_copies_show_one_instant(tmp_path):
     """The writer commits each number to three files in turn, so at any instant the files differ by at most one."""
     with subprocess.Popen([sys.executable, "-c", WRITER, tmp_path], stdout=subprocess.PIPE) as writer:

@@ -68,6 +68,7 @@ def test_all_slots_are_exported_as_of_one_instant_and_no_writer_is_fenced(file, 
     assert [read_dead_letters(new), saved(new, 0), saved(new, 2)] == before
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("has_bucket", [False, slow(True)])
 def test_a_backup_moves_to_a_store_and_back(file, tmp_path, has_bucket, request):
     def placed(text):

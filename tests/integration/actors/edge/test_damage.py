@@ -17,6 +17,7 @@ from tests.support.conversation import conversation
 from tests.support.waiting import take
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", ["outbox.db", "inbox.db", "sessions-0.db", "coordinator.db"])
 @conversation
 async def test_a_damaged_file_is_moved_aside_and_reported_and_the_site_is_served(tmp_path, caplog, name):
@@ -59,6 +60,7 @@ async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(t
     assert tmp_path / "data" / "out.damaged-1" in damaged_files(tmp_path / "data")
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("down", [{}, {"down": "exists on"}])
 @pytest.mark.parametrize("loss", ["restored", "damaged"])
 @conversation
@@ -95,6 +97,7 @@ def test_a_file_of_a_newer_format_is_not_damaged(tmp_path):
     assert damaged_files(tmp_path) == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("lost", ["*.db*", "sessions-0.db*"])
 @conversation
 async def test_a_gateway_that_has_lost_its_state_gets_the_retained_commands_again(tmp_path, lost):

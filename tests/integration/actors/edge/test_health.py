@@ -7,6 +7,7 @@ import contextlib
 import json
 
 import msgspec
+import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
@@ -63,6 +64,7 @@ async def test_publishers_wait_for_a_new_or_changed_sink_but_not_for_its_destina
                 await until(lambda: hook.accepted[-1].attributes == {"m": 1})
 
 
+@pytest.mark.full
 @conversation
 async def test_publishers_wait_for_a_sink_whose_queue_needs_an_output_that_is_gone(tmp_path):
     async with Receiver() as hook:
@@ -151,6 +153,7 @@ async def test_a_dead_webhook_shows_in_the_status_the_console_and_the_metrics(tm
         assert (shown.exit_code, json.loads(shown.output)["health"]) == (0, [])
 
 
+@pytest.mark.full
 @conversation
 async def test_dead_letters_are_a_loss_until_all_have_been_resent(tmp_path):
     async with Receiver(lambda _: 400) as hook, broker_with(tmp_path / "data", hook.url) as broker, reporting(broker):
@@ -165,6 +168,7 @@ async def test_dead_letters_are_a_loss_until_all_have_been_resent(tmp_path):
         await until(lambda: not texts(broker))
 
 
+@pytest.mark.full
 @conversation
 async def test_a_condition_whose_results_are_not_accepted_is_unhealthy(tmp_path, monkeypatch):
     monkeypatch.setattr(health, "STALL_S", 0.05)

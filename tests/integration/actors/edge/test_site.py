@@ -165,6 +165,7 @@ async def test_a_queued_result_stays_if_never_has_become_stricter(tmp_path, unre
     assert "also for local subscribers" in lines[-1]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("send", ["wanted", "all"])
 @conversation
 async def test_an_edge_is_listed_upstream_while_it_is_connected(tmp_path, send):

@@ -83,6 +83,7 @@ def test_who_connects_during_a_rest_is_accepted_after_it(monkeypatch: pytest.Mon
     run(work())
 
 
+@pytest.mark.full
 def test_a_rest_outlasts_being_opened() -> None:
     async def work() -> None:
         async with acceptor() as (one, port):

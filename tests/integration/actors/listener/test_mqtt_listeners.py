@@ -76,6 +76,7 @@ async def test_the_setting_ciphers_decides_on_a_device_without_forward_secrecy(t
         assert [await is_admitted(port, tls=device) for port in (strict, lenient)] == [False, True]
 
 
+@pytest.mark.full
 @conversation
 async def test_client_certificates_per_listener(tmp_path: Path) -> None:
     authority = Authority(tmp_path)

@@ -253,6 +253,7 @@ async def test_a_forwarded_client_is_not_read_while_its_home_does_not_read():
         wire.writer.close()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_login_waits_for_the_replacement_of_its_home_and_is_authenticated_there():
     login = {"user": "ann", "password": SECRET}

@@ -143,6 +143,7 @@ async def test_a_directory_may_keep_its_connection_open():
         assert await ask_directory(Hook(url=f"http://127.0.0.1:{port}/"), REQUEST) == DirectoryAnswer("district", 60)
 
 
+@pytest.mark.full
 def test_a_connection_point_starts_without_importing_aiohttp():
     program = "import sys, actors.runtime.start; sys.exit('aiohttp' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[4], check=True)

@@ -141,6 +141,7 @@ async def test_renewed_files_apply_without_a_restart(files, tmp_path, caplog):
         assert await is_echoed(renewed, OTHER_MACHINE, port)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_cluster_delivers_over_tls_and_reconnects(files):
     settings = {"ray": RaySettings(lane_host=OTHER_MACHINE), "metrics": Metrics(enabled=False)}

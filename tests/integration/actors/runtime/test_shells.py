@@ -71,6 +71,7 @@ async def test_a_cluster_over_sockets_delivers() -> None:
         assert got == {"p": list(range(10, 100))}
 
 
+@pytest.mark.full
 @conversation
 async def test_lanes_that_are_cut_lose_and_double_nothing() -> None:
     """Random lane ends are disconnected repeatedly while three publishers publish and filters change."""
@@ -144,6 +145,7 @@ async def test_a_stranger_at_a_lane_port_disturbs_nobody() -> None:
         )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 @conversation
 async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp_path: Path) -> None:

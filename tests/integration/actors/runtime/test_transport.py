@@ -25,6 +25,7 @@ from actors.runtime.transport import (
 )
 from cluster.messages import EXIT_POINT, MATCHER
 from cluster.wire.lane import Lane
+from tests.support.waiting import deadline
 
 SECRET = secrets.token_bytes(32)
 MATCHER_0 = Identity(MATCHER, 0, 3)
@@ -81,7 +82,7 @@ class End:
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Wait until the condition holds, rechecking after each callback on this end."""
-        async with asyncio.timeout(120):
+        async with deadline():
             while not condition():
                 self.changed.clear()
                 await self.changed.wait()
@@ -265,7 +266,7 @@ async def strange_caller(listener: End, said: bytes, then: Callable[[bytes], byt
     writer.write(said)
     heard = b""
     try:
-        async with asyncio.timeout(120):
+        async with deadline():
             if then is not None:
                 heard = await reader.read(4096)
                 writer.write(then(heard))

@@ -71,6 +71,7 @@ def test_a_webhook_uses_its_configured_proxy_and_statuses(tmp_path, monkeypatch,
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_gaps_in_the_stored_past_are_listed_apart_from_drops(tmp_path, capsys):
     async def scenario():
         async with Receiver() as receiver:
@@ -110,6 +111,7 @@ def test_a_dead_letter_shows_its_payload(payload, shown):
     assert json.loads(_readable(line)) == {"attributes": {"topic": "t"}, **shown}
 
 
+@pytest.mark.full
 def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
     path, log = tmp_path / "c.yaml", []
     monkeypatch.setattr("actors.commands.running.SIGNALS", ())  # the commands run in a thread

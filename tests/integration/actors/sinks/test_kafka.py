@@ -22,6 +22,7 @@ from tests.support.sinks import letters, notification, publish, running
 from tests.support.waiting import PATIENCE_S, until
 
 
+@pytest.mark.full
 def test_records_arrive_in_order_for_each_key(tmp_path):
     mock = Producer({"test.mock.num.brokers": 3, "log_level": 0})
     metadata = mock.list_topics("readings", timeout=PATIENCE_S)
@@ -48,6 +49,7 @@ def test_records_arrive_in_order_for_each_key(tmp_path):
         assert own == list(range(truck, 300, 5))
 
 
+@pytest.mark.full
 def test_an_unreachable_cluster_is_a_failure_to_retry():
     async def scenario(port):
         settings = KafkaSink(f"127.0.0.1:{port}", "readings", options={"delivery.timeout.ms": 100})

@@ -33,6 +33,7 @@ def test_postgres_gets_the_bytes_by_copy_and_by_insert(store_url, table):
     assert rows == [(one, {"n": 1}) for one in (*PAYLOADS, None)]
 
 
+@pytest.mark.full
 def test_a_kafka_record_is_the_payload_or_else_the_attributes():
     mock = Producer({"test.mock.num.brokers": 1, "log_level": 0})
     metadata = mock.list_topics("t", timeout=PATIENCE_S)

@@ -101,6 +101,7 @@ def test_a_trial_leaves_nothing_behind(store_url):
         asyncio.run(write(store_url, batch(1, 2), columns={"n": "flaot8"}))
 
 
+@pytest.mark.full
 def test_a_sink_survives_lost_connections_scaling_and_a_fresh_cluster(store_url, tmp_path):
     sinks = {"a": {"filter": "exists n", "postgres": {"url": store_url, "table": "r", "columns": {"n": "bigint"}}}}
 

@@ -36,6 +36,7 @@ def test_a_url_that_is_not_allowed_is_not_quoted():
         AllowedUrls([]).check("http://a.example/s3cret")
 
 
+@pytest.mark.full
 @conversation
 async def test_apprise_does_not_reveal_the_url():
     async with Receiver(lambda _: 403) as receiver:

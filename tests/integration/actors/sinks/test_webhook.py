@@ -74,6 +74,7 @@ def test_a_dead_destination_delays_neither_publishers_nor_other_sinks(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
     async def scenario():
         async with Receiver(lambda _: 503) as receiver:
@@ -173,6 +174,7 @@ def test_410_pauses_the_sink_and_keeps_its_queue(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("output", "change"),
     [
@@ -235,6 +237,7 @@ def test_turning_the_output_on_or_off_during_an_outage_misses_and_repeats_nothin
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_the_permission_of_a_sinks_user_applies(tmp_path):
     write_users(tmp_path, ana={"receive": "n < 2 or n == 9"}, sensor={"publish": "all"})
     for name in ("ana", "wrong"):

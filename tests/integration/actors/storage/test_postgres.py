@@ -69,6 +69,7 @@ def test_a_former_owner_that_hangs_in_a_transaction_does_not_block_its_successor
     assert numbers(postgres) == []
 
 
+@pytest.mark.full
 def test_a_large_transaction_behind_a_slow_statement_is_committed_in_the_end(store_url, monkeypatch):
     """The server does not read while it runs a statement, and TCP treats a full receive window like a dead peer."""
     monkeypatch.setattr(module, "SEND_TIMEOUT_MS", 100)

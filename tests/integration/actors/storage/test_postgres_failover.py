@@ -66,6 +66,7 @@ def pair(monkeypatch):
         yield Pair(stack)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("fault", ["crashed", slow("suspended")])
 def test_writers_and_the_lease_continue_on_the_promoted_standby(pair, fault):
     with connect(pair.url) as postgres, contextlib.ExitStack() as faults:

@@ -75,6 +75,7 @@ def test_an_import_copies_every_slot_once(move, monkeypatch):
     assert printed == (move.old.directory / "dead-letters-2.jsonl").read_bytes()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("detached", ["", "ray: {address: '127.0.0.1:1'}\nlanes: {insecure: true}\n"])
 def test_up_does_not_start_empty_beside_sqlite_data(move, detached):
     move.file.write_text(move.file.read_text() + detached + "web: {enabled: false}\n")

@@ -180,6 +180,7 @@ async def test_a_restarted_holder_takes_over_at_once_even_if_the_answer_is_lost(
         assert (again.term, proxy.lost) == (2, 1)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("outage", ["cut", "silent"])
 def test_an_outage_of_the_store_replaces_nothing_and_announces_nothing(config, proxy, proxied, monkeypatch, outage):  # noqa: F811
     monkeypatch.setattr(store_calls, "SLOW_S", 0.05)

@@ -55,6 +55,7 @@ async def test_a_backlog_survives_a_restart_and_resets_of_the_line(tmp_path):
         assert got[0].attributes["edge.time"] < got[0].time
 
 
+@pytest.mark.full
 @conversation
 async def test_commands_come_down_and_nothing_returns(tmp_path):
     async with (
@@ -121,6 +122,7 @@ def test_unusable_upstream_settings_are_explained(settings, message):
         Dialer.to(BrokerSettings(**settings))
 
 
+@pytest.mark.full
 @conversation
 async def test_a_timer_fires_for_a_quiet_gateway_and_waits_for_one_that_is_cut(tmp_path):
     async with (

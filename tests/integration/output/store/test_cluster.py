@@ -78,6 +78,7 @@ async def test_acknowledgements_wait_for_the_store_and_deliveries_do_not(proxy, 
         await until(lambda: numbers_in(bucket) == [1] and not gauges(cluster)["store_unavailable"])
 
 
+@pytest.mark.full
 @in_loop
 async def test_a_cluster_recovers_and_shrinks_while_object_storage_is_down(store_url, bucket, tmp_path):
     async with running(store_url, tmp_path, 2) as cluster:
@@ -101,6 +102,7 @@ async def test_a_cluster_recovers_and_shrinks_while_object_storage_is_down(store
     assert not verify(bucket).problems
 
 
+@pytest.mark.full
 @in_loop
 async def test_publishers_wait_at_the_backlog_limit_and_no_row_is_dropped(store_url, bucket, tmp_path):
     async with running(store_url, tmp_path, 1, backlog_bytes=2000) as cluster, connect(cluster.doors[0]) as client:
@@ -141,6 +143,7 @@ async def test_a_full_folder_of_segments_is_treated_like_unavailable_object_stor
     assert numbers_in(LocalDisk(tmp_path / "segments")) == [1]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("small_disk", ["postgres"], indirect=True)
 @in_loop
 async def test_a_full_store_makes_publishers_wait_and_keeps_the_heartbeats(small_disk, bucket, tmp_path, monkeypatch):  # noqa: F811
@@ -208,6 +211,7 @@ async def test_a_server_that_stops_answering_pauses_nobody(store_url, s3, tmp_pa
     assert not verify(open_disk(uri)).problems
 
 
+@pytest.mark.full
 @in_loop
 async def test_original_payloads_are_kept_while_the_setting_is_on(store_url, bucket, tmp_path):
     for n, (payload, keeps) in enumerate([(b"21.70", True), (b"off", False), (b"\xff\x00", True)]):

@@ -97,6 +97,7 @@ def test_a_machine_that_dies_at_any_operation_keeps_what_was_committed(machine, 
     assert not verify(bucket, output.write_ahead).problems
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("takeovers", [8, slow(60)])
 def test_a_former_owner_that_resumes_at_any_operation_changes_nothing(machine, bucket, takeovers):
     """The successor recovers, writes, merges and deletes files while the former owner is suspended."""
@@ -131,6 +132,7 @@ def test_a_former_owner_that_resumes_at_any_operation_changes_nothing(machine, b
         assert segments == writer.log.manifest.segments.keys(), "the former owner's uploads are not cleaned up"
 
 
+@pytest.mark.full
 def test_a_lost_commit_answer_duplicates_nothing(machine, bucket, proxy):
     retry = partial(StoreWait("test").retry, closing=threading.Event())
     numbers = itertools.count()

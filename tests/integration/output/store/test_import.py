@@ -25,7 +25,7 @@ from cluster.wire.content import Content
 from tests.support.output.commands import write
 from tests.support.output.records import Story, rows_of
 from tests.support.output.store import append, seal
-from tests.support.outside import DATA_DIRECTORIES, RELEASED, needs_releases
+from tests.support.releases import DATA_DIRECTORIES, RELEASED
 
 
 @pytest.fixture
@@ -54,7 +54,6 @@ def table_of(disk):
     return [log.read(one).to_pylist() for one in log.segments()]
 
 
-@needs_releases
 @pytest.mark.parametrize(("release", "state"), DATA_DIRECTORIES)
 def test_released_output_is_imported_whole(config, bucket, tmp_path, release, state):
     with tarfile.open(RELEASED / release / "data" / f"{state}.tar.gz") as archive:

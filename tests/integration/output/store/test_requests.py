@@ -36,6 +36,7 @@ def requests(bucket, monkeypatch):
     return counts
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("rows_per_s", "most_per_minute"), [(3, 34), (0, 3)])
 def test_a_quiet_cluster_makes_few_requests(rows_per_s, most_per_minute, requests, store_url, tmp_path, monkeypatch):
     """The 20 counted minutes include a compaction, the deletion of its inputs, and two sweeps."""

@@ -71,6 +71,7 @@ def test_keys_in_the_environment_bypass_the_search_that_asks_the_metadata_servic
     }
 
 
+@pytest.mark.full
 def test_a_refused_connection_and_bad_credentials_files_are_reported(tmp_path):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

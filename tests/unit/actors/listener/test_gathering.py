@@ -8,7 +8,7 @@ import pytest
 
 from actors.listener.gathering import MANY_READS, SMALL_BYTES, TURN_BYTES, TURN_READS, Gathering
 from cluster.messages import ClientBytes, ClientReads
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 
 NOW_US = 10_000_000
 
@@ -27,7 +27,7 @@ async def busy(wait_ms=1):
     return gathering, events
 
 
-@conversation
+@simulated
 async def test_sporadic_reads_come_as_a_batch_when_their_time_is_over():
     gathering, events = await busy()
     reads = [ClientBytes(number, b"reading", NOW_US) for number in range(3)]
@@ -38,7 +38,7 @@ async def test_sporadic_reads_come_as_a_batch_when_their_time_is_over():
     assert events == [ClientReads(reads)]
 
 
-@conversation
+@simulated
 async def test_a_burst_comes_without_the_wait_and_a_portion_in_each_turn():
     gathering, events = await busy()
     gathering.wait_ms = 100_000
@@ -51,7 +51,7 @@ async def test_a_burst_comes_without_the_wait_and_a_portion_in_each_turn():
     assert events[1:] == [ClientReads(reads[-2:])]
 
 
-@conversation
+@simulated
 async def test_behind_a_backlog_a_clients_reads_are_joined_and_turns_are_bounded_in_bytes():
     gathering, events = await busy()
     for data in (b"a" * 100, b"b" * 100):
@@ -75,14 +75,14 @@ async def test_behind_a_backlog_a_clients_reads_are_joined_and_turns_are_bounded
         pytest.param(0, ClientBytes(0, b"reading", NOW_US), id="switched off"),
     ],
 )
-@conversation
+@simulated
 async def test_other_reads_do_not_wait(wait_ms, read):
     gathering, events = await busy(wait_ms)
     gathering.take(read)
     assert events == [read]
 
 
-@conversation
+@simulated
 async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_end():
     gathering, events = await busy()
     reads = [ClientBytes(0, b"first", NOW_US), ClientBytes(0, b"second", NOW_US), ClientBytes(1, b"last", NOW_US)]

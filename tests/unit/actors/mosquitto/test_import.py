@@ -210,6 +210,7 @@ def test_names_and_topics_stay_text(text: str, tmp_path: Path) -> None:
     assert not any(receives(result, name, topic) for topic in ("other", "t/x/abc", "p/abc/x", "t/x/{"))
 
 
+@pytest.mark.full
 def test_a_long_acl_is_converted_as_far_as_it_fits(tmp_path: Path) -> None:
     lines = [f"topic read exact/{n}" for n in range(500)] + [f"topic read tree/{n}/#" for n in range(1025)]
     result = converted(tmp_path, acl="\n".join(["user ana", *lines]))

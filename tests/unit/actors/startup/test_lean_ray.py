@@ -25,12 +25,14 @@ print(requests.Session is sys.modules["requests"].sessions.Session)
 """
 
 
+@pytest.mark.full
 def test_a_slice_starts_without_unused_modules_and_can_still_load_them():
     pytest.importorskip("ray")
     output = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60, check=True)
     assert output.stdout == "[]\nTrue\n"
 
 
+@pytest.mark.full
 def test_the_launcher_loads_neither_the_data_path_nor_the_uplink():
     modules = "actors.commands.broker, actors.launch, actors.edge.site, actors.reloading, actors.web.child"
     program = f"import sys, {modules}; print({{'numpy', 'actors.uplink.gateway'}} & sys.modules.keys())"

@@ -31,6 +31,7 @@ from cluster.config import (
 )
 from cluster.errors import ConfigError, KittiwakeError
 from tests.support.users.certificates import Authority
+from tests.support.waiting import deadline
 
 
 def config(directory: Path, **settings: Any) -> Config:
@@ -220,7 +221,7 @@ def test_what_is_left_of_a_cluster_that_was_killed_is_waited_for(
         await asyncio.sleep(0)
         assert not starting.done()
         os.close(file)
-        async with asyncio.timeout(60):
+        async with deadline():
             await starting
 
     asyncio.run(story())

@@ -88,6 +88,7 @@ def test_a_fresh_one_knows_nothing_of_what_was(tmp_path: Path) -> None:
         assert store.read() == (None, [])
 
 
+@pytest.mark.full
 def test_a_fresh_one_does_not_take_it_from_a_coordinator_that_runs(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
@@ -107,6 +108,7 @@ def test_the_history_is_bounded(tmp_path: Path) -> None:
         assert [number for (number,) in rows] == list(range(11, HISTORY + 11))
 
 
+@pytest.mark.full
 def test_one_process_at_a_time(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from actors.supervision.spares import Spares
+from tests.support.waiting import deadline
 
 
 class Method:
@@ -58,6 +59,6 @@ class Ray:
 
 
 async def _until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(120):
+    async with deadline():
         while not holds():
             await asyncio.sleep(0)

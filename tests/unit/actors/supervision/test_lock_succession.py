@@ -22,6 +22,7 @@ from actors.supervision.succession import wait_for_port
 from cluster.config import Config, RaySettings
 from cluster.errors import KittiwakeError
 from tests.support.conversation import conversation
+from tests.support.waiting import deadline
 
 HOLDER = """
 import pathlib, sys, time
@@ -54,7 +55,7 @@ def test_one_process_has_the_lock_while_it_lives_stopped_or_not(tmp_path: Path) 
                 await asyncio.sleep(0)
                 assert not waiting.done()
                 other.kill()
-                async with asyncio.timeout(120):
+                async with deadline():
                     assert await waiting
                 assert mine.try_take(), "it is ours already"
                 assert not CoordinatorLock(tmp_path).try_take()

@@ -17,6 +17,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import ACCESS_POINT, EXIT_POINT, MATCHER, Peer
 from tests.support.conversation import conversation
+from tests.support.waiting import deadline
 
 
 class Loading:
@@ -49,7 +50,7 @@ class Loading:
         return asyncio.create_task(actor.start(Peer(layer, 0), 1, config, b"secret", place, "127.0.0.1", ""))
 
     async def reaches(self, *begun: str) -> None:
-        async with asyncio.timeout(120):
+        async with deadline():
             while self.begun != list(begun):
                 await asyncio.sleep(0)
 

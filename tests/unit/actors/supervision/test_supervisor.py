@@ -17,6 +17,7 @@ from actors.supervision.spare_pools import SparePools
 from actors.supervision.supervisor import RaySupervisor
 from cluster.messages import EXIT_POINT, MATCHER, Died, Event, Loads, Peer, SpawnFailed
 from tests.support.conversation import conversation
+from tests.support.waiting import deadline
 
 PEER = Peer(MATCHER, 3)
 OTHER = Peer(EXIT_POINT, 0)
@@ -108,7 +109,7 @@ class Bench:
     async def settle(self) -> None:
         """Wait until the only remaining tasks are those blocked on an actor."""
         watches = lambda: sum("last" in actor.calls and not actor.last.result.done() for actor in self.actors.values())  # noqa: E731
-        async with asyncio.timeout(120):
+        async with deadline():
             while len(self.supervisor._tasks) > watches():
                 await asyncio.sleep(0)
 
@@ -203,7 +204,7 @@ async def test_a_process_that_cannot_be_made_is_a_start_that_fails(bench: Bench)
 async def test_a_start_that_was_stopped_meanwhile_is_no_failure(bench: Bench) -> None:
     bench.held, bench.starting = asyncio.Event(), RuntimeError("it was killed")
     bench.supervisor.spawn(PEER, 9, "")
-    async with asyncio.timeout(120):
+    async with deadline():
         while not bench.actors:
             await asyncio.sleep(0)
     bench.supervisor.stop(PEER, 9)
@@ -281,7 +282,7 @@ async def test_one_that_gets_on_with_loading_is_told_of_until_it_is_there(bench:
     actor = bench.actors["matcher-3-9"] = Actor()
     actor.progress = Loading()  # type: ignore[attr-defined]
     bench.supervisor.spawn(PEER, 9, "")
-    async with asyncio.timeout(120):
+    async with deadline():
         while len(bench.told) < 3:
             await asyncio.sleep(0)
     assert bench.told == [Loads(PEER, 9), Loads(PEER, 9, "store_unavailable"), Loads(PEER, 9)]

@@ -14,7 +14,7 @@ from cluster.client import Client, Stream
 from cluster.config import Config, Flow
 from cluster.messages import CONNECTION_POINT
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.manual import code, marked, table
 
 MANUAL = marked("reference/sdk.md", "policies")
@@ -57,7 +57,7 @@ def test_the_manual_s_table(row: list[str]) -> None:
     policy = code(row[0].removesuffix("(default)"))
     gets, dropped = code(row[2]).split(), ast.literal_eval(code(row[3]))
 
-    @conversation
+    @simulated
     async def work() -> None:
         async with LocalCluster(config=SMALL) as local, local.connect("p") as publisher:
             client = await local.connect("slow", receive_window=1, reconnect=False)
@@ -103,7 +103,7 @@ async def flood(publisher: Client, count: int) -> None:
     await publisher.publish_many({"station": "ABCDEFGHIJ"[n % 10], "n": n} for n in range(count))
 
 
-@conversation
+@simulated
 async def test_latest_per_key_conflates_a_flood_and_ends_with_the_newest_of_each() -> None:
     flow = Flow(publish_window=64, queue_messages=50)
     async with LocalCluster(config=Config(flow=flow)) as local, local.connect("p") as publisher:
@@ -120,7 +120,7 @@ async def test_latest_per_key_conflates_a_flood_and_ends_with_the_newest_of_each
         await client.close()
 
 
-@conversation
+@simulated
 async def test_the_slow_one_costs_nobody_anything_but_with_block() -> None:
     """Under every policy except `block`, a client that never reads delays neither the publisher nor other readers."""
     flow = Flow(publish_window=64, queue_messages=50)
@@ -148,7 +148,7 @@ async def test_the_slow_one_costs_nobody_anything_but_with_block() -> None:
             await client.close()
 
 
-@conversation
+@simulated
 async def test_a_client_that_was_disconnected_comes_back() -> None:
     async with LocalCluster(config=SMALL) as local, local.connect("p") as publisher:
         client = await local.connect("slow", receive_window=1, backoff_s=QUICK)
@@ -168,7 +168,7 @@ async def test_a_client_that_was_disconnected_comes_back() -> None:
         await client.close()
 
 
-@conversation
+@simulated
 async def test_the_strictest_of_several_decides_and_each_is_told() -> None:
     async with LocalCluster(config=SMALL) as local, local.connect("p") as publisher:
         client = await local.connect("slow", receive_window=1)
@@ -187,7 +187,7 @@ async def test_the_strictest_of_several_decides_and_each_is_told() -> None:
         await client.close()
 
 
-@conversation
+@simulated
 async def test_a_bad_policy_is_refused_with_what_and_where() -> None:
     async with LocalCluster() as local, local.connect("c") as client:
         with pytest.raises(PolicyError, match=r"needs its attribute: latest_per_key\(attribute\)") as caught:
@@ -203,7 +203,7 @@ async def test_a_bad_policy_is_refused_with_what_and_where() -> None:
         assert counters(local, "subscriptions") == [0]
 
 
-@conversation
+@simulated
 async def test_status_shows_drops_by_reason() -> None:
     async with LocalCluster(config=SMALL) as local, local.connect("p") as publisher:
         client = await local.connect("slow", receive_window=1)

@@ -11,12 +11,20 @@ from cluster.config import Config, Durable
 from cluster.errors import ConfigError, ConnectionLostError, RefusedError, SessionError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import HOME, QUICK, crash, cut, durable, gauge, publish, take
-from tests.support.conversation import conversation
+from tests.support.cluster.durable import HOME, QUICK, durable, publish, take
+from tests.support.cluster.faults import (
+    crash,
+    cut,
+    gauge,
+    is_serving,
+    restart_coordinator,
+    session_disks,
+)
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 
 
-@conversation
+@simulated
 async def test_what_is_published_while_nobody_is_connected_waits() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher:
         async with durable(local, expires=60) as client:
@@ -38,7 +46,7 @@ async def test_what_is_published_while_nobody_is_connected_waits() -> None:
             assert await take(subscription, 1) == [(4, False)]
 
 
-@conversation
+@simulated
 async def test_a_lost_connection_loses_and_doubles_nothing() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher, durable(local) as client:
         subscription = await client.subscribe("n > 0")
@@ -54,7 +62,7 @@ async def test_a_lost_connection_loses_and_doubles_nothing() -> None:
         assert client.sessions_lost == 0
 
 
-@conversation
+@simulated
 async def test_a_crash_of_the_home_loses_and_doubles_nothing() -> None:
     async with (
         LocalCluster(connection_points=2) as local,
@@ -71,7 +79,7 @@ async def test_a_crash_of_the_home_loses_and_doubles_nothing() -> None:
         assert local.status()["durable_sessions"] == 1
 
 
-@conversation
+@simulated
 async def test_a_crash_of_the_home_while_the_program_is_away() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p", connection_point=1) as publisher:
         async with durable(local) as client:
@@ -84,7 +92,7 @@ async def test_a_crash_of_the_home_while_the_program_is_away() -> None:
             assert await take(subscription, 3) == [(1, False), (2, False), (3, False)]
 
 
-@conversation
+@simulated
 async def test_a_client_is_sent_to_where_its_session_lives() -> None:
     async with LocalCluster(connection_points=3) as local, local.connect("p", connection_point=2) as publisher:
         async with durable(local) as client:
@@ -93,7 +101,7 @@ async def test_a_client_is_sent_to_where_its_session_lives() -> None:
         async with durable(local, connection_point=1) as client:
             subscription = await client.subscribe("n > 0")
             assert await take(subscription, 1) == [(1, False)]
-            local._assembly.restart_coordinator()
+            restart_coordinator(local)
             local._schedule()
             cut(local, client)
             await publish(publisher, 2)
@@ -103,7 +111,7 @@ async def test_a_client_is_sent_to_where_its_session_lives() -> None:
             assert client.resumed
 
 
-@conversation
+@simulated
 async def test_acknowledgements_by_hand() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher, durable(local, manual_ack=True) as client:
         subscription = await client.subscribe("n > 0")
@@ -119,7 +127,7 @@ async def test_acknowledgements_by_hand() -> None:
         await until(lambda: gauge(local, "durable_bytes") == 0)
 
 
-@conversation
+@simulated
 async def test_what_is_refused_comes_again_and_in_the_end_is_a_dead_letter() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher, durable(local, max_deliver=3) as client:
         subscription = await client.subscribe("n > 0")
@@ -133,7 +141,7 @@ async def test_what_is_refused_comes_again_and_in_the_end_is_a_dead_letter() -> 
                 break
         assert sorted(seen) == [(1, False), (1, True), (1, True), (2, False)]
         await until(lambda: subscription.dropped == {"max_deliver": 1})
-        (letter,) = local._assembly.session_disks[HOME].dead_letters
+        (letter,) = session_disks(local)[HOME].dead_letters
         assert b'"client_id":"lab"' in letter
         await publish(publisher, 3)
         assert await take(subscription, 1) == [(3, False)]
@@ -141,7 +149,7 @@ async def test_what_is_refused_comes_again_and_in_the_end_is_a_dead_letter() -> 
         assert gauge(local, "dead_letters") == 1
 
 
-@conversation
+@simulated
 async def test_the_quota_is_counted_and_told() -> None:
     config = Config(durable=Durable(queue_messages=3))
     async with LocalCluster(config=config) as local, local.connect("p") as publisher:
@@ -155,7 +163,7 @@ async def test_the_quota_is_counted_and_told() -> None:
             assert client.dropped == {"quota": 4}
 
 
-@conversation
+@simulated
 async def test_a_session_expires_with_its_subscriptions() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher:
         async with durable(local, expires=1) as client:
@@ -164,13 +172,13 @@ async def test_a_session_expires_with_its_subscriptions() -> None:
         assert gauge(local, "durable_sessions") == 1
         await until(lambda: gauge(local, "durable_sessions") == 0)
         assert (gauge(local, "subscriptions"), gauge(local, "durable_bytes")) == (0, 0)
-        await until(lambda: local._assembly.session_disks[HOME].read().sessions == [])
+        await until(lambda: session_disks(local)[HOME].read().sessions == [])
         async with durable(local) as client:
             assert (client.resumed, client.held) == (False, {})
         assert local.status()["durable_sessions"] == 1
 
 
-@conversation
+@simulated
 async def test_a_session_that_is_ended_is_gone() -> None:
     async with LocalCluster() as local:
         client = await durable(local)
@@ -181,13 +189,13 @@ async def test_a_session_that_is_ended_is_gone() -> None:
             assert not client.resumed
 
 
-@conversation
+@simulated
 async def test_a_session_that_is_lost_is_begun_anew_and_says_so() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher, durable(local) as client:
         subscription = await client.subscribe("n > 0")
         await publish(publisher, 1)
         one = await anext(subscription)
-        local._assembly.session_disks[HOME]._sessions.clear()
+        session_disks(local)[HOME]._sessions.clear()
         crash(local, HOME)
         await until(lambda: client.sessions_lost == 1)
         await until(lambda: gauge(local, "subscriptions") == 1)
@@ -197,7 +205,7 @@ async def test_a_session_that_is_lost_is_begun_anew_and_says_so() -> None:
             await one.ack()
 
 
-@conversation
+@simulated
 async def test_subscriptions_are_taken_up_closed_and_grouped() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher:
         async with durable(local) as client:
@@ -222,7 +230,7 @@ async def test_subscriptions_are_taken_up_closed_and_grouped() -> None:
             assert sorted(client.held) == [0, 1, 3]
 
 
-@conversation
+@simulated
 async def test_a_group_that_is_cancelled_leaves_the_earlier_subscriptions_their_backlog():
     async with LocalCluster() as local, local.connect("p") as publisher:
         async with durable(local) as client:
@@ -242,7 +250,7 @@ async def test_a_group_that_is_cancelled_leaves_the_earlier_subscriptions_their_
             assert await take(await client.subscribe("n > 10"), 2) == [(15, False), (25, False)]
 
 
-@conversation
+@simulated
 async def test_a_connection_point_that_leaves_hands_over_its_durable_sessions() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p") as publisher:
         async with durable(local, "away", connection_point=1) as client:
@@ -256,14 +264,14 @@ async def test_a_connection_point_that_leaves_hands_over_its_durable_sessions() 
             assert await take(subscription, 2) == [(2, False), (3, False)]
             await client.close()
         assert local.status()["durable_sessions"] == 2
-        assert not local._assembly.session_disks[Peer(CONNECTION_POINT, 1)].read().sessions
+        assert not session_disks(local)[Peer(CONNECTION_POINT, 1)].read().sessions
         async with durable(local, "away") as client:
             assert client.held == {0: "n > 1"}
             subscription = await client.take_up(0)
             assert await take(subscription, 2) == [(2, False), (3, False)]
 
 
-@conversation
+@simulated
 async def test_what_cannot_be_asked_for() -> None:
     async with LocalCluster(config=Config(durable=Durable(sessions=1, expires_s=5, expires_s_max=10))) as local:
         with pytest.raises(ConnectionLostError, match="expires is 11 s, the limit is 10 s") as caught:
@@ -294,18 +302,18 @@ async def test_what_cannot_be_asked_for() -> None:
             Client([lambda _: asyncio.sleep(0)], **options)  # type: ignore[arg-type, list-item, return-value]
 
 
-@conversation
+@simulated
 async def test_everything_stops_and_comes_back() -> None:
     """Like rerunning `kittiwake up` on the same data directory: only persisted state remains."""
     async with LocalCluster() as local, local.connect("p") as publisher:
         async with durable(local) as client:
             await client.subscribe("n > 0")
         await publish(publisher, 1, 2)
-        disks = local._assembly.session_disks
+        disks = session_disks(local)
     async with LocalCluster() as local:
         crash(local, HOME)  # restarts with the same disk
-        await until(lambda: HOME in local._assembly.serving)
-        local._assembly.session_disks.update(disks)
+        await until(lambda: is_serving(local, HOME))
+        session_disks(local).update(disks)
         crash(local, HOME)
         await until(lambda: gauge(local, "durable_sessions") == 1)
         async with local.connect("p", **QUICK) as publisher:
@@ -335,12 +343,12 @@ async def slow(policy: Policy) -> tuple[list[int], int]:
         return got, sum(client.dropped.values())
 
 
-@conversation
+@simulated
 async def test_block_loses_nothing_while_connected() -> None:
     assert await slow("block") == ([*range(1, 101), 1000], 0)
 
 
-@conversation
+@simulated
 async def test_drop_oldest_drops_while_connected() -> None:
     got, dropped = await slow("drop_oldest")
     assert dropped == 101 - len(got) > 50

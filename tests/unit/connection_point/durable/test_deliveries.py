@@ -9,7 +9,15 @@ from cluster import connect_sync
 from cluster.connection_point.durable import delivery_progress
 from cluster.testing import LocalCluster
 from cluster.testing.local_cluster import _MqttSocket, _ToSocket
-from tests.support.cluster.durable import HOME, crash, cut, durable, gauge, take
+from tests.support.cluster.durable import HOME, durable, take
+from tests.support.cluster.faults import (
+    crash,
+    cut,
+    gauge,
+    is_serving,
+    machine_of,
+    session_disks,
+)
 from tests.support.conversation import conversation
 from tests.support.waiting import until
 
@@ -23,7 +31,7 @@ async def queue_up(local, count, *filters):
 
 
 def dead_letters(local):
-    letters = map(json.loads, local._assembly.session_disks[HOME].dead_letters)
+    letters = map(json.loads, session_disks(local)[HOME].dead_letters)
     return [(letter["attributes"]["n"], letter["deliveries"]) for letter in letters]
 
 
@@ -134,7 +142,7 @@ async def test_what_the_program_never_saw_is_no_dead_letter(fault):
                     cut(local, client)
                 elif fault == "crash":
                     crash(local, HOME)
-            await until(lambda: HOME in local._assembly.serving)
+            await until(lambda: is_serving(local, HOME))
         assert dead_letters(local) == []
         async with durable(local) as client:
             assert await take(await client.subscribe("n > 0"), 3) == [(1, True), (2, True), (3, True)]
@@ -177,7 +185,7 @@ async def test_a_refused_notification_is_not_kept_for_a_closed_subscription(monk
         steps = [notification.refuse, subscription.close]
         for step in steps if refused_first else reversed(steps):
             await step()
-        sessions = local._assembly.roles[HOME].machine.parts.table.sessions.values()
+        sessions = machine_of(local, HOME).parts.table.sessions.values()
         (session,) = [one.durable for one in sessions if one.durable is not None]
         await until(lambda: session.unsettled == 0)
 

@@ -25,8 +25,14 @@ from cluster.messages import (
     Peer,
 )
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import LEAVER, OTHER, Tap, crash, durable, gauge, publish, take
-from tests.support.conversation import conversation
+from tests.support.cluster.durable import LEAVER, OTHER, Tap, durable, publish, take
+from tests.support.cluster.faults import (
+    crash,
+    gauge,
+    machine_of,
+    session_disks,
+)
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 
 
@@ -49,10 +55,10 @@ async def finished(local: LocalCluster, publisher: Client, client: Client, first
     await publish(publisher, 5)
     assert await take(subscription, 1) == [(5, False)]
     assert local.status()["durable_sessions"] == 1
-    await until(lambda: sum(len(disk.read().sessions) for disk in local._assembly.session_disks.values()) == 1)
+    await until(lambda: sum(len(disk.read().sessions) for disk in session_disks(local).values()) == 1)
 
 
-@conversation
+@simulated
 async def test_a_session_of_many_pieces() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p") as publisher:
         tap = Tap(local)
@@ -71,7 +77,7 @@ async def test_a_session_of_many_pieces() -> None:
             assert [n for n, _ in await take(subscription, 100)] == list(range(1, 101))
 
 
-@conversation
+@simulated
 async def test_a_target_that_is_taken_back_leaves_the_session_where_it_is() -> None:
     async with LocalCluster(connection_points=2) as local, leaving(local) as (publisher, client):
         tap = Tap(local)
@@ -82,12 +88,12 @@ async def test_a_target_that_is_taken_back_leaves_the_session_where_it_is() -> N
         assert (await local.admin.wait(operation["number"]))["state"] == "aborted"
         await until(lambda: any(isinstance(one, KeepSession) for one in tap.seen))
         await finished(local, publisher, client)
-        homes = local._assembly.roles[LEAVER].machine.gauges()
+        homes = machine_of(local, LEAVER).gauges()
         assert homes["durable_sessions"] == 1
-        assert local._assembly.roles[OTHER].machine.gauges()["durable_arriving"] == 0
+        assert machine_of(local, OTHER).gauges()["durable_arriving"] == 0
 
 
-@conversation
+@simulated
 async def test_nothing_is_handed_over_before_all_has_come_that_was_matched() -> None:
     async with LocalCluster(connection_points=2) as local, leaving(local) as (publisher, client):
         tap = Tap(local)
@@ -107,7 +113,7 @@ async def test_nothing_is_handed_over_before_all_has_come_that_was_matched() -> 
         assert await take(subscription, 5) == [(n, False) for n in range(1, 6)]
 
 
-@conversation
+@simulated
 async def test_another_takes_the_session_when_the_one_that_was_asked_has_left_as_well() -> None:
     async with LocalCluster(connection_points=3) as local, local.connect("p") as publisher:
         for client_id in ("a", "b"):  # one of them is brought to the connection point 2
@@ -146,21 +152,21 @@ async def abandoned_copy(local):
 
 
 def stored_sessions(local):
-    return sum(len(disk.read().sessions) for disk in local._assembly.session_disks.values())
+    return sum(len(disk.read().sessions) for disk in session_disks(local).values())
 
 
-@conversation
+@simulated
 async def test_the_copy_of_an_abandoned_move_is_discarded_when_its_source_has_left():
     async with LocalCluster(connection_points=2) as local, abandoned_copy(local):
         await local.admin.scale(connection_points=1)
         await until(lambda: gauge(local, "durable_arriving") == stored_sessions(local) == 0)
 
 
-@conversation
+@simulated
 async def test_the_copy_of_an_abandoned_move_does_not_keep_its_holder_from_leaving():
     async with LocalCluster(connection_points=2) as local, abandoned_copy(local) as tap:
         operation = await local.admin.replace("connection_point", OTHER.slot, wait=False)
-        await until(lambda: local._assembly.roles[OTHER].machine.parts.client_departure.moving is not None)
+        await until(lambda: machine_of(local, OTHER).parts.client_departure.moving is not None)
         tap.lost = -1
         assert (await local.admin.wait(operation["number"]))["state"] == "done"
         assert stored_sessions(local) == 0
@@ -185,22 +191,22 @@ async def crashed(peer: Peer, at: type) -> None:
         await finished(local, publisher, client)
 
 
-@conversation
+@simulated
 async def test_the_former_home_dies_while_it_brings() -> None:
     await crashed(LEAVER, BringSession)
 
 
-@conversation
+@simulated
 async def test_the_next_home_dies_while_it_is_brought() -> None:
     await crashed(OTHER, BringSession)
 
 
-@conversation
+@simulated
 async def test_the_former_home_dies_while_it_hands_over() -> None:
     await crashed(LEAVER, HandSession)
 
 
-@conversation
+@simulated
 async def test_the_next_home_dies_while_it_takes_over() -> None:
     await crashed(OTHER, HandSession)
 
@@ -222,12 +228,12 @@ def test_the_coordinator_knows_the_home_while_two_have_the_session() -> None:
     assert sessions.durable == 0
 
 
-@conversation
+@simulated
 async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_discarded():
     async with LocalCluster(connection_points=2) as local:
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
-        tap, parts = Tap(local), local._assembly.roles[LEAVER].machine.parts
+        tap, parts = Tap(local), machine_of(local, LEAVER).parts
         flushed = parts.session_sender.flushed
 
         def expire_before_the_write():
@@ -240,12 +246,12 @@ async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_disca
         assert [type(one) for one in tap.seen if isinstance(one, HandSession | KeepSession)] == [KeepSession]
 
 
-@conversation
+@simulated
 async def test_a_session_is_no_longer_held_once_its_only_receiver_refuses_it():
     async with LocalCluster(connection_points=2) as local:
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
-        sender = local._assembly.roles[LEAVER].machine.parts.session_sender
+        sender = machine_of(local, LEAVER).parts.session_sender
         sender.begin([""])
         ((client_id, hand),) = sender._hands.items()
         sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "held"))
@@ -254,12 +260,12 @@ async def test_a_session_is_no_longer_held_once_its_only_receiver_refuses_it():
         assert not sender.all_held
 
 
-@conversation
+@simulated
 async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_for_another():
     async with LocalCluster(connection_points=3) as local:
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
-        sender = local._assembly.roles[LEAVER].machine.parts.session_sender
+        sender = machine_of(local, LEAVER).parts.session_sender
         sender.begin([""])
         ((client_id, hand),) = sender._hands.items()
         sender.received(hand.receiver, AboutHandover(hand.handover, client_id, "held"))

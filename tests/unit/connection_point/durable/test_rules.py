@@ -8,14 +8,21 @@ import pytest
 from cluster.connection_point.journal import SaveFold, SaveSession
 from cluster.errors import RefusedError
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import HOME, QUICK, crash, cut, durable, gauge, publish
-from tests.support.conversation import conversation
+from tests.support.cluster.durable import HOME, QUICK, durable, publish
+from tests.support.cluster.faults import (
+    crash,
+    cut,
+    gauge,
+    machine_of,
+    session_disks,
+)
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
 from tests.unit.connection_point.rules.folds_support import SOON, take, users
 
 
-@conversation
+@simulated
 async def test_a_sum_goes_on_over_programs_connections_and_a_crash() -> None:
     async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
         async with durable(local) as client:
@@ -33,7 +40,7 @@ async def test_a_sum_goes_on_over_programs_connections_and_a_crash() -> None:
             assert [(one.number, one.attributes["n"]) for one in await take(plain, 4)] == [(0, n) for n in (1, 2, 4, 8)]
 
 
-@conversation
+@simulated
 async def test_an_alarm_that_began_before_a_crash_is_told_after_it() -> None:
     async with LocalCluster(config=SOON) as local, durable(local) as client:
         alarms = await client.subscribe("n > 0", when="n > 5", lasting=0.1, per="all")
@@ -45,7 +52,7 @@ async def test_an_alarm_that_began_before_a_crash_is_told_after_it() -> None:
         assert [(one.what, one.number, one.initial) for one in await take(alarms, 1)] == [("entered", 2, True)]
 
 
-@conversation
+@simulated
 async def test_the_state_moves_with_the_session_and_is_on_disk_at_its_new_home() -> None:
     async with (
         LocalCluster(config=TWO) as local,
@@ -65,7 +72,7 @@ async def test_the_state_moves_with_the_session_and_is_on_disk_at_its_new_home()
         assert await totals(summed, 101) == list(range(1, 102))
 
 
-@conversation
+@simulated
 async def test_what_is_valid_is_taken_once() -> None:
     async with LocalCluster(config=SOON) as local, durable(local) as client:
         for n in (1, 2):
@@ -77,12 +84,12 @@ async def test_what_is_valid_is_taken_once() -> None:
         assert found == [(1, True), (3, True), (7, False)]
 
 
-@conversation
+@simulated
 async def test_nothing_is_left_on_disk_of_a_closed_subscription() -> None:
     async with LocalCluster(config=SOON) as local, durable(local) as client:
         summed = await client.subscribe(SUM)
         await publish(client, 1)
-        disk = local._assembly.session_disks[HOME]
+        disk = session_disks(local)[HOME]
         assert disk.read().sessions[0].folds
         await summed.close()
         assert not disk.read().sessions[0].folds
@@ -101,13 +108,13 @@ def older_release(saved):
 
 
 @pytest.mark.parametrize("written", [newer_format, older_release])
-@conversation
+@simulated
 async def test_a_state_that_another_release_has_spoilt_is_restarted(written) -> None:
     async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
         async with durable(local) as client:
             await client.subscribe(SUM)
         await publish(publisher, 1)
-        disk = local._assembly.session_disks[HOME]
+        disk = session_disks(local)[HOME]
         disk._write(written(disk.read().sessions[0]))
         crash(local, HOME)
         await publish(publisher, 2)
@@ -118,7 +125,7 @@ async def test_a_state_that_another_release_has_spoilt_is_restarted(written) -> 
             assert await totals(await client.subscribe(SUM), 4) == [1, "restarted", 2, 6]
 
 
-@conversation
+@simulated
 async def test_each_later_program_learns_that_a_rule_has_ended() -> None:
     rule = "n > 0 then when how_many(n) > 100 per all"
     async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
@@ -137,7 +144,7 @@ async def test_each_later_program_learns_that_a_rule_has_ended() -> None:
 
 
 @pytest.mark.parametrize(("later", "expected"), [("n < 50", [20, 21]), ("n < 10", ["restarted", 1])])
-@conversation
+@simulated
 async def test_what_waits_is_told_only_if_the_permission_is_the_same(later, expected) -> None:
     async with (
         LocalCluster(config=SOON, users=users("n < 50")) as local,
@@ -153,7 +160,7 @@ async def test_what_waits_is_told_only_if_the_permission_is_the_same(later, expe
             assert await totals(await client.subscribe(SUM), 2) == expected
 
 
-@conversation
+@simulated
 async def test_a_program_that_starts_again_takes_up_its_rule_though_it_asks_for_what_is_valid() -> None:
     async with LocalCluster(config=SOON) as local, local.connect("p") as publisher:
         await publisher.publish({"n": 1}, valid_for=60)
@@ -165,7 +172,7 @@ async def test_a_program_that_starts_again_takes_up_its_rule_though_it_asks_for_
             assert gauge(local, "folds") == 1
 
 
-@conversation
+@simulated
 async def test_reports_that_were_set_aside_come_once_after_a_crash() -> None:
     """The reports share a publisher and sequence, the pair that normally identifies duplicates on disk."""
     async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
@@ -173,7 +180,7 @@ async def test_reports_that_were_set_aside_come_once_after_a_crash() -> None:
             await client.subscribe("n > 0")
             await client.subscribe(SUM)
         await publish(publisher, 1, 2)
-        session = local._assembly.roles[HOME].machine.parts.resident_sessions.find("lab")
+        session = machine_of(local, HOME).parts.resident_sessions.find("lab")
         assert session.set_aside([1]) == 2
         await publish(publisher, 4)
         session.set_aside([])

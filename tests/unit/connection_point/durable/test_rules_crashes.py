@@ -104,6 +104,7 @@ class Handover:
         return self.steps_left <= 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("victim", [LEAVER, OTHER], ids=["former", "new"])
 def test_each_reading_is_counted_once_whenever_a_home_dies(victim) -> None:
     step = 1

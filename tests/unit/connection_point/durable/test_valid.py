@@ -13,9 +13,10 @@ from cluster.messages import CONNECTION_POINT, Peer, ValidPublication
 from cluster.testing import LocalCluster
 from cluster.wire.frames import GIVEN, REDELIVERED
 from cluster.wire.sequences import Ranges
-from tests.support.cluster.durable import crash, cut, durable, gauge, take
+from tests.support.cluster.durable import durable, take
 from tests.support.cluster.durable_home import BIG, Home, chunk
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import crash, cut, gauge
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 
 P = ("p", 3)
@@ -167,7 +168,7 @@ async def taken(subscription: Any, count: int) -> list[tuple[int, bool, bool]]:
     return [(int(one.attributes["n"] or 0), one.initial, one.redelivered) for one in some]
 
 
-@conversation
+@simulated
 async def test_a_durable_subscription_is_given_what_is_valid_then_what_is_live() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p", connection_point=1) as publisher:
         for n in (1, 2, 3):
@@ -184,7 +185,7 @@ async def test_a_durable_subscription_is_given_what_is_valid_then_what_is_live()
             assert await taken(again, 1) == [(4, True, False)]
 
 
-@conversation
+@simulated
 async def test_who_leaves_in_the_middle_is_owed_the_rest() -> None:
     options: dict[str, Any] = {"receive_window": 2, "manual_ack": True}
     async with LocalCluster(connection_points=2) as local, local.connect("p", connection_point=1) as publisher:

@@ -4,11 +4,12 @@ from cluster.config import Config, Durable
 from cluster.connection_point.durable import session
 from cluster.connection_point.valid import initial_delivery
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import durable, gauge
-from tests.support.conversation import conversation
+from tests.support.cluster.durable import durable
+from tests.support.cluster.faults import gauge
+from tests.support.conversation import simulated
 
 
-@conversation
+@simulated
 async def test_what_was_found_waits_outside_a_full_queue(monkeypatch):
     monkeypatch.setattr(initial_delivery, "PIECE", 4)
     monkeypatch.setattr(session, "AHEAD", 8)

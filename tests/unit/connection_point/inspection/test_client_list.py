@@ -9,7 +9,10 @@ from cluster.coordinator.queries import Queries
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, OPERATOR, Explained, ListClients, Peer
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import (
+    machine_of,
+)
+from tests.support.conversation import simulated
 
 SMALL = Config(layers=Layers(connection_points=2), flow=Flow(receive_window=2, queue_messages=4))
 
@@ -18,7 +21,7 @@ def column(document, name):
     return [(row["client_id"], row[name]) for row in document["clients"]]
 
 
-@conversation
+@simulated
 async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
     async with (
         LocalCluster(config=SMALL) as cluster,
@@ -44,10 +47,10 @@ async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
                 await clients(**{name: wrong})
 
 
-@conversation
+@simulated
 async def test_rates_are_measured_between_two_questions():
     async with LocalCluster() as cluster, cluster.connect("lab", durable=True) as lab:
-        table = cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts.table
+        table = machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts.table
 
         def rates(at_ms):
             listed = clients_listed(ListClients(1, "", "rate", 1), 0, table, at_ms)

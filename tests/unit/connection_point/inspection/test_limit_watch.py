@@ -39,6 +39,7 @@ def verdict(site):
 RULE = offline("where/exists t then when t > 8 per topic/#")
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize(
     ("setting", "sections", "prepare", "use"),
     [
@@ -100,6 +101,7 @@ def test_a_full_limit_is_a_fault_only_after_a_recent_refusal(monkeypatch, settin
     assert verdict(site) == lines
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("setting", "sections"),
     [

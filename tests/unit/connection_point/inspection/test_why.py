@@ -42,7 +42,7 @@ from cluster.wire import frames
 from cluster.wire.columns import U32, U64
 from tests.support.cluster.connection_point import NOW_US, Edge, publish, small_config
 from tests.support.cluster.coordinator import Control, layers
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 
 # What is remembered --------------------------------------------------------------------------------------------------
 
@@ -401,7 +401,7 @@ async def code_of(cluster: LocalCluster, publisher: Client, sequence: int, attri
     return code
 
 
-@conversation
+@simulated
 async def test_in_a_cluster() -> None:
     config = Config(layers=Layers(connection_points=2, matchers=2), flow=Flow(receive_window=2))
     async with (
@@ -440,7 +440,7 @@ async def test_in_a_cluster() -> None:
             await cluster.admin.why({"no2": 1}, client_id="lab", number=1 << 20)
 
 
-@conversation
+@simulated
 async def test_what_the_matchers_refuse_is_told_with_their_reason() -> None:
     async with LocalCluster() as cluster, cluster.connect("lab") as lab, cluster.connect("roof") as roof:
         await lab.subscribe("no2 > 40")

@@ -12,9 +12,14 @@ from cluster.connection_point import channel
 from cluster.messages import EXIT_POINT, Acknowledge, FoldsTaken, HandFolds, Peer
 from cluster.testing import LocalCluster
 from cluster.wire import frames
-from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, gauge, publish
+from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, publish
+from tests.support.cluster.faults import (
+    crash_slice,
+    gauge,
+    machine_of,
+)
 from tests.support.cluster.peer import relayed
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
 from tests.unit.connection_point.rules.folds_support import KNOWING, edge_with
@@ -40,7 +45,7 @@ async def summing(config=TWO, initial="valid"):
 
 
 @pytest.mark.parametrize("lost", [None, HandFolds, FoldsTaken])
-@conversation
+@simulated
 async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypatch) -> None:
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 10)
     async with summing() as (local, publisher, summed):
@@ -51,7 +56,7 @@ async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypa
         assert (one.number, one.attributes) == (3, {"total": 7})
 
 
-@conversation
+@simulated
 async def test_a_retained_reading_is_not_added_again_when_it_is_retransmitted_after_the_move() -> None:
     async with (
         LocalCluster(config=TWO) as local,
@@ -68,14 +73,14 @@ async def test_a_retained_reading_is_not_added_again_when_it_is_retransmitted_af
         assert await totals(summed, 1) == [1]
         await local.admin.scale(connection_points=1)
         local._assembly._put = put
-        local._assembly.crash(Peer(EXIT_POINT, 0))
+        crash_slice(local, Peer(EXIT_POINT, 0))
         await unacknowledged
         await publish(publisher, 4)
         assert await totals(summed, 1) == [5]
 
 
 @pytest.mark.parametrize(("initial", "expected"), [("valid", ["restarted", 1, 5]), ("none", ["restarted", 4])])
-@conversation
+@simulated
 async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_valid_if_asked(initial, expected) -> None:
     async with summing(initial=initial) as (local, publisher, summed):
         (former,) = [socket for (peer, _), socket in local._sockets.items() if peer == LEAVER]
@@ -85,7 +90,7 @@ async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_va
         assert await totals(summed, len(expected)) == expected
 
 
-@conversation
+@simulated
 async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
     config = msgspec.structs.replace(TWO, folding=msgspec.structs.replace(TWO.folding, client_bytes=5000))
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 1 << 60)
@@ -95,8 +100,8 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
         await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: not tap.at)
         await publish(publisher, *[1] * 50)
-        assert local._assembly.roles[OTHER].machine.parts.folds.budgets.backlogs.size <= 5000
-        for stream in local._assembly.roles[LEAVER].machine.parts.channel._streams.values():
+        assert machine_of(local, OTHER).parts.folds.budgets.backlogs.size <= 5000
+        for stream in machine_of(local, LEAVER).parts.channel._streams.values():
             stream.retransmit_ms = 0
         assert await totals(summed, 1) == ["restarted"]
         assert gauge(local, "fold_restarts") == 1

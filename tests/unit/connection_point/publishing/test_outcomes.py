@@ -27,7 +27,7 @@ from cluster.metrics.measures import Measures
 from cluster.metrics.series import series_of
 from cluster.testing import LocalCluster
 from tests.support.cluster.connection_point import Edge, publish
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 
 OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome_repeated", "abandoned", "in_flight")
 
@@ -109,7 +109,7 @@ def test_more_than_was_asked_about_is_never_entered() -> None:
         assert min(counters.values()) >= 0
 
 
-@conversation
+@simulated
 async def test_the_connection_points_and_the_exit_points_come_to_the_same() -> None:
     """The counters balance at every scrape while publications flow, views change and a publisher leaves."""
     rng = random.Random(11)

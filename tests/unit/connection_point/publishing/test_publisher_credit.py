@@ -78,6 +78,7 @@ def run(edge: Edge, publishers: list[Publisher], seconds: int, size: int = 1) ->
     return sum(one.sent for one in publishers) - before
 
 
+@pytest.mark.full(after=4)
 @pytest.mark.parametrize("rate", [1, 10, 1000])
 @pytest.mark.parametrize("clients", [1, 10])
 def test_a_user_that_publishes_all_the_time_is_held_to_its_rate_and_never_cut_off(rate: int, clients: int) -> None:
@@ -227,6 +228,7 @@ def test_who_publishes_much_that_is_refused_has_to_wait_and_others_do_not() -> N
     assert loud not in edge.closed
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(5))
 def test_whoever_keeps_to_its_credit_is_never_cut_off(seed: int) -> None:
     """Acknowledgements are late and randomly batched, publications are rejected at random, and limits change."""

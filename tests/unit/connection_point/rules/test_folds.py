@@ -16,7 +16,7 @@ from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Delive
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.cluster.connection_point import Edge, hello
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.unit.connection_point.rules.folds_support import KNOWING, SOON, edge_with, take, users
 
 
@@ -30,7 +30,7 @@ def gauges(cluster: LocalCluster) -> dict[str, int]:
 # What users see ------------------------------------------------------------------------------------------------------
 
 
-@conversation
+@simulated
 async def test_an_alarm_that_lasts_beside_the_plain_subscription() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab, cluster.connect("truck") as truck:
         alarms = await lab.subscribe("temp is number", when="temp > 8", lasting=0.1, per="truck")
@@ -51,7 +51,7 @@ async def test_an_alarm_that_lasts_beside_the_plain_subscription() -> None:
         assert "what='left'" in repr(alarm)
 
 
-@conversation
+@simulated
 async def test_a_promotion_is_older_than_what_came_before_it() -> None:
     """The client does not treat the promotion as a duplicate, although its publisher sequence is lower."""
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
@@ -63,7 +63,7 @@ async def test_a_promotion_is_older_than_what_came_before_it() -> None:
         assert found[1].at > found[1].time
 
 
-@conversation
+@simulated
 async def test_several_rules_and_a_group_with_text() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         group = await lab.subscribe_many(["x > 0 then at_most 1 within 1h", "x > 0 then show count() as n", "x > 1"])
@@ -79,7 +79,7 @@ async def test_several_rules_and_a_group_with_text() -> None:
         ]
 
 
-@conversation
+@simulated
 async def test_an_update_keeps_the_state_while_the_rule_is_the_same() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         counted = await lab.subscribe("x > 0", show="count() as n")
@@ -99,7 +99,7 @@ async def test_an_update_keeps_the_state_while_the_rule_is_the_same() -> None:
         ]
 
 
-@conversation
+@simulated
 async def test_what_holds_now_is_told_when_it_is_asked_for() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         alarms = await lab.subscribe("x is number", when="x > 5", per="k")
@@ -117,7 +117,7 @@ async def test_what_holds_now_is_told_when_it_is_asked_for() -> None:
             await plain.current()
 
 
-@conversation
+@simulated
 async def test_what_is_valid_is_taken_first() -> None:
     """An alarm that began before the subscription is reported at once; later publications are processed after it."""
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab, cluster.connect("truck") as truck:
@@ -147,7 +147,7 @@ async def cut(cluster: LocalCluster, client: Client) -> None:
         await client.publish({"nothing": 0}, ack="matched")
 
 
-@conversation
+@simulated
 async def test_a_lost_connection_is_told() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab, cluster.connect("other") as other:
         counted = await lab.subscribe("x > 0", show="count() as n")
@@ -163,7 +163,7 @@ async def test_a_lost_connection_is_told() -> None:
         assert [one.attributes["x"] for one in await take(plain, 2)] == [1, 2]
 
 
-@conversation
+@simulated
 async def test_a_rule_that_would_be_wrong_ends_its_stream_alone() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         best = await lab.subscribe("x is number", top=50, by="x desc", within="1h")
@@ -179,7 +179,7 @@ async def test_a_rule_that_would_be_wrong_ends_its_stream_alone() -> None:
         assert gauges(cluster) == {"folds": 0, "fold_rows": 0, "fold_bytes": 0}
 
 
-@conversation
+@simulated
 async def test_nothing_is_left_of_closed_subscriptions_and_of_clients_that_have_gone() -> None:
     async with LocalCluster(config=SOON) as cluster:
         async with cluster.connect("lab") as lab, cluster.connect("other") as other:
@@ -197,7 +197,7 @@ async def test_nothing_is_left_of_closed_subscriptions_and_of_clients_that_have_
             assert gauges(cluster) == {"folds": 0, "fold_rows": 0, "fold_bytes": 0}
 
 
-@conversation
+@simulated
 async def test_what_cannot_be_is_refused_with_its_place() -> None:
     async with (
         LocalCluster(config=SOON) as cluster,
@@ -217,7 +217,7 @@ async def test_what_cannot_be_is_refused_with_its_place() -> None:
             assert (await lab.subscribe(filter)).filter.endswith("every 1h" if isinstance(filter, dict) else "}")
 
 
-@conversation
+@simulated
 async def test_a_new_permission_forgets_what_the_user_may_not_have_any_more() -> None:
     async with (
         LocalCluster(config=SOON, users=users("all")) as cluster,
@@ -235,7 +235,7 @@ async def test_a_new_permission_forgets_what_the_user_may_not_have_any_more() ->
         assert found == [("restarted", {}), ("reading", {"x": 4})]
 
 
-@conversation
+@simulated
 async def test_what_holds_now_has_nothing_that_the_user_may_not_receive_any_more() -> None:
     async with (
         LocalCluster(config=SOON, users=users("all")) as cluster,
@@ -252,7 +252,7 @@ async def test_what_holds_now_has_nothing_that_the_user_may_not_receive_any_more
         assert found == [("restarted", None), ("entered", "b")]
 
 
-@conversation
+@simulated
 async def test_why_nothing_was_told() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         await lab.subscribe("temp is number", when="temp > 8", lasting="1h", per="truck")

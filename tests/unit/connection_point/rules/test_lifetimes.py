@@ -9,8 +9,9 @@ import pytest
 
 from cluster.errors import FilterError
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import QUICK, gauge
-from tests.support.conversation import conversation
+from tests.support.cluster.durable import QUICK
+from tests.support.cluster.faults import gauge
+from tests.support.conversation import simulated
 from tests.support.rules.cases import MODES, Case, SimulatedCluster, check, series
 from tests.support.waiting import until
 
@@ -44,7 +45,7 @@ def test_a_plain_filter_ends_with_its_lifetime_and_a_report_that_is_due_comes_fi
 
 
 @pytest.mark.parametrize("filter", ["x > 0", "x > 0 then only x > 0"])
-@conversation
+@simulated
 async def test_an_offline_durable_client_gets_what_was_queued_before_the_end(filter):
     async with SimulatedCluster() as cluster, cluster.connect("p", **QUICK) as publisher:
         async with cluster.connect("s", durable=True, **QUICK) as client:
@@ -61,7 +62,7 @@ async def test_an_offline_durable_client_gets_what_was_queued_before_the_end(fil
             await until(lambda: not gauge(cluster, "folds"))
 
 
-@conversation
+@simulated
 async def test_an_update_restarts_a_lifetime_only_if_it_changes_it_and_keeps_the_state():
     async with SimulatedCluster() as cluster, cluster.connect("c", **QUICK) as client:
         same, longer = [await client.subscribe("x > 0", show="sum(x) as x", lifetime=60) for _ in range(2)]
@@ -75,7 +76,7 @@ async def test_an_update_restarts_a_lifetime_only_if_it_changes_it_and_keeps_the
         assert [[one.attributes["x"] async for one in stream] for stream in (same, longer)] == [[1], [1, 3]]
 
 
-@conversation
+@simulated
 async def test_a_reconnect_does_not_extend_the_lifetime_of_an_ordinary_subscription():
     """The cluster's clock stands still, so only the SDK's timer can end the subscription."""
     async with SimulatedCluster() as cluster, cluster.connect("c", **QUICK) as client:
@@ -85,7 +86,7 @@ async def test_a_reconnect_does_not_extend_the_lifetime_of_an_ordinary_subscript
 
 
 @pytest.mark.parametrize("text", ["x > 0 then lifetime 1m", "x > 0 then silent 1h per k lifetime 1m"])
-@conversation
+@simulated
 async def test_a_lifetime_and_a_retirement_continue_at_another_connection_point(text):
     async with SimulatedCluster() as cluster:
         await scale(cluster, 2)
@@ -103,7 +104,7 @@ async def test_a_lifetime_and_a_retirement_continue_at_another_connection_point(
             assert [(one.what, one.per) for one in results] == [("retired", "A"), ("silent", "B")]
 
 
-@conversation
+@simulated
 async def test_a_condition_is_removed_at_the_end_of_its_lifetime():
     async with SimulatedCluster() as cluster, cluster.connect("c", **QUICK) as client:
         await client.define("brief", show="sum(x)", lifetime="1m")
@@ -115,7 +116,7 @@ async def test_a_condition_is_removed_at_the_end_of_its_lifetime():
         assert await client.conditions() == []
 
 
-@conversation
+@simulated
 async def test_options_without_a_rule_are_refused_and_a_rule_that_is_never_true_is_reported(caplog):
     async with LocalCluster() as cluster, cluster.connect() as client:
         with pytest.raises(FilterError, match="write it after the rule"):

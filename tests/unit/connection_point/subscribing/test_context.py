@@ -12,7 +12,14 @@ from cluster.connection_point.subscribing.context import filters
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
 from tests.support.clients.server import serving
-from tests.support.cluster.durable import HOME, QUICK, crash, cut, durable, gauge
+from tests.support.cluster.durable import HOME, QUICK, durable
+from tests.support.cluster.faults import (
+    connection_points_of,
+    crash,
+    cut,
+    gauge,
+    machine_of,
+)
 from tests.support.conversation import conversation
 from tests.support.waiting import until
 from tests.unit.connection_point.subscribing.support import sent_changes
@@ -123,7 +130,7 @@ async def test_an_update_adds_and_removes_names_and_nothing_is_left_after_close(
             await publish(me, 1, 2, 3)
         assert await take(stream, 3) == [2, 3, 1]
         await stream.close()
-        left = cluster._assembly.roles[HOME].machine.parts.table.by_client_id["me"].context_filters
+        left = machine_of(cluster, HOME).parts.table.by_client_id["me"].context_filters
         assert (left.by_number, left.predicates) == ({}, {})
 
 
@@ -131,7 +138,7 @@ async def test_an_update_adds_and_removes_names_and_nothing_is_left_after_close(
 async def test_a_client_without_names_has_no_check():
     async with LocalCluster() as cluster, cluster.connect("me") as me:
         await me.subscribe("price == '$five' and `$n` > 1")
-        assert cluster._assembly.roles[HOME].machine.parts.table.by_client_id["me"].context_filters is None
+        assert machine_of(cluster, HOME).parts.table.by_client_id["me"].context_filters is None
 
 
 @both_sessions
@@ -244,7 +251,7 @@ async def test_a_durable_session_keeps_its_context_without_a_client(event):
             crash(cluster, HOME)
         else:
             await cluster.admin.scale(connection_points=1)
-            await until(lambda: len(cluster._assembly.connection_points()) == 1)
+            await until(lambda: len(connection_points_of(cluster)) == 1)
         await publish(city, -400, 7, 3000, 650, valid_for=600)
         async with durable(cluster) as me:
             assert me.context == north(200) | {"skip": 7}
@@ -262,7 +269,7 @@ async def test_a_rule_that_has_moved_with_its_client_still_gets_what_is_valid_at
         total = await me.subscribe(AROUND, initial="valid", show="sum(n) as n")
         assert await take(total, 1) == [1]
         await cluster.admin.scale(connection_points=1)
-        await until(lambda: len(cluster._assembly.connection_points()) == 1)
+        await until(lambda: len(connection_points_of(cluster)) == 1)
         for metres in (10, 2000):
             await me.set_context(north(metres))
         assert await take(total, 1) == [2001]

@@ -13,21 +13,13 @@ from cluster.testing import LocalCluster
 from tests.sim import context_mutants
 from tests.sim.mutants import applied
 from tests.support.cluster.durable import HOME
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import (
+    machine_of,
+    stalled_lane,
+)
+from tests.support.conversation import simulated
 
 assert context_mutants, "its mutants are entered on import"
-
-
-@contextlib.contextmanager
-def stopped(cluster, *lane):
-    """Hold back the messages on one lane."""
-    held, put = [], cluster._assembly._put
-    cluster._assembly._put = lambda *sent: held.append(sent) if sent[:2] == lane else put(*sent)
-    yield
-    cluster._assembly._put = put
-    for sent in held:
-        put(*sent)
-    cluster._schedule()
 
 
 async def started(work):
@@ -40,12 +32,12 @@ async def started(work):
 
 @pytest.mark.parametrize("is_broken", [False, True])
 @pytest.mark.parametrize("mutant", ["late-hits-trusted", "narrowed-without-barrier", "context-switched-unconfirmed"])
-@conversation
+@simulated
 async def test_a_publication_does_not_fall_between_two_subscriptions(mutant, is_broken):
     """Every publication matches either `n > $limit` or `n <= $limit`, and different matchers hold the two."""
     async with LocalCluster(access_points=2, matchers=2) as cluster, contextlib.AsyncExitStack() as stack:
         stack.enter_context(applied(mutant) if is_broken else contextlib.nullcontext())
-        parts = cluster._assembly.roles[HOME].machine.parts
+        parts = machine_of(cluster, HOME).parts
         me = await stack.enter_async_context(cluster.connect("me"))
         session = parts.table.by_client_id["me"]
         for name in map(str, count()):
@@ -61,14 +53,14 @@ async def test_a_publication_does_not_fall_between_two_subscriptions(mutant, is_
         await me.subscribe("exists last")
         everything = me.notifications()
         if mutant == "context-switched-unconfirmed":
-            with stopped(cluster, session.access_point, Peer(MATCHER, 1)):
+            with stalled_lane(cluster, session.access_point, Peer(MATCHER, 1)):
                 changing = await started(me.set_context(limit=9))
                 assert changing.done() == is_broken
             await changing
             return
         late_hit = Peer(EXIT_POINT, 0), Peer(CONNECTION_POINT, 0)
         late_match = Peer(ACCESS_POINT, 1 - session.access_point.slot), Peer(MATCHER, 0)
-        with stopped(cluster, *(late_hit if mutant == "late-hits-trusted" else late_match)):
+        with stalled_lane(cluster, *(late_hit if mutant == "late-hits-trusted" else late_match)):
             publishing = await started(city.publish({"n": 5}))
             await (await started(me.set_context(limit=9)))
         await publishing

@@ -6,7 +6,7 @@ import pytest
 
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.rules.conditions import rest
 
 LARGE = f"n > 0 or text == '{'x' * 400}'"
@@ -27,7 +27,7 @@ async def usage(cluster):
     return found["filter_bytes"] // 400, found["held_by"]
 
 
-@conversation
+@simulated
 async def test_the_quota_is_shared_by_the_sessions_of_one_user():
     async with LocalCluster(users=users()) as cluster, connect(cluster, "ana/1") as first:
         kept = await first.subscribe(LARGE)
@@ -47,7 +47,7 @@ async def test_the_quota_is_shared_by_the_sessions_of_one_user():
         await first.subscribe(LARGE)
 
 
-@conversation
+@simulated
 async def test_values_of_the_context_count():
     async with LocalCluster(users=users()) as cluster, connect(cluster, "ana") as ana:
         await ana.set_context(text="x")
@@ -61,7 +61,7 @@ async def test_values_of_the_context_count():
             await ana.subscribe(LARGE)
 
 
-@conversation
+@simulated
 async def test_a_stored_session_over_the_quota_stays_whole_and_counts_until_it_ends():
     async with LocalCluster(connection_points=2, users=users(None)) as cluster:
         texts = [f"{LARGE} or n == {-n}" for n in range(4)]

@@ -115,6 +115,7 @@ def form_of(change: SubscriptionChange) -> Any:
 # What a subscription gets ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_a_client_asks_for_it_gets_what_its_permission_lets_through(seed: int) -> None:
     """Check 2,500 random filters per case (text or JSON, new or updated) against the reference evaluator."""

@@ -11,7 +11,7 @@ from cluster.config import Config, Layers, ValidSettings
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.messages import Log
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.unit.connection_point.valid.support import gauge, valid
 
 TEN = [ValidSettings(publications=10), ValidSettings(bytes=4100)]
@@ -28,7 +28,7 @@ async def retain(client, keys, first):
 
 @pytest.mark.parametrize("connection_points", [1, 2])
 @pytest.mark.parametrize("settings", TEN)
-@conversation
+@simulated
 async def test_all_values_are_replaced_at_the_limit_but_no_key_is_added(settings, connection_points):
     async with limited(settings, connection_points) as cluster, cluster.connect("one") as one:
         await retain(one, "abcdefghij", 0)
@@ -40,7 +40,7 @@ async def test_all_values_are_replaced_at_the_limit_but_no_key_is_added(settings
 
 
 @pytest.mark.parametrize("settings", TEN)
-@conversation
+@simulated
 async def test_a_full_connection_point_replaces_the_values_of_another(settings):
     async with (
         limited(settings, 2) as cluster,
@@ -56,7 +56,7 @@ async def test_a_full_connection_point_replaces_the_values_of_another(settings):
             await retain(two, "u", 1)  # the reserve is used up too
 
 
-@conversation
+@simulated
 async def test_pending_replacements_do_not_take_the_space_of_new_keys():
     async with limited(TEN[0], 2) as cluster, cluster.connect("one") as one:
         await retain(one, "abcdef", 0)
@@ -64,7 +64,7 @@ async def test_pending_replacements_do_not_take_the_space_of_new_keys():
         assert await valid(one) == list(range(10, 20))
 
 
-@conversation
+@simulated
 async def test_the_log_and_the_status_report_the_limit(monkeypatch):
     lines, find = [], InitialDelivery.find
 

@@ -14,8 +14,10 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Send, 
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
-from tests.support.conversation import conversation
+from tests.support.cluster.faults import machine_of
+from tests.support.conversation import simulated
 from tests.support.mqtt.many_devices import Fleet
+from tests.support.waiting import until
 from tests.unit.connection_point.valid.support import take
 
 SUBSCRIBE = SubscribePacket(1, (TopicRequest("t", 0),))
@@ -86,11 +88,20 @@ def test_a_lost_machine_is_noticed_before_its_publications_count_as_delivered():
     assert max(Timing().machine_lost_ms, Timing().role_lost_ms) < WAIT_MS
 
 
+async def search_until_it_finds_a_value_in_flight(cluster, patch):
+    """Reach the race, and then give the search time to overtake the live copy."""
+    includes, answers = InFlight.includes, []
+    patch.setattr(InFlight, "includes", lambda *given: answers.append(includes(*given)) or answers[-1])
+    machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts.validity.searches.restart()
+    await until(lambda: any(answers))
+    await asyncio.sleep(0.2)
+
+
 @pytest.mark.parametrize("layer", [MATCHER, EXIT_POINT])
-@conversation
+@simulated
 async def test_values_that_a_crashed_slice_has_lost_arrive_in_order(monkeypatch, layer):
     async with LocalCluster() as cluster, cluster.connect("wall") as wall, cluster.connect("door") as door:
-        assembly, home = cluster._assembly, Peer(CONNECTION_POINT, 0)
+        assembly = cluster._assembly
         with monkeypatch.context() as patch:
             patch.setattr(Searches, "ask_more", lambda *_: False)  # as for a slow reader
             subscription = await wall.subscribe("n > 0", initial="valid")
@@ -98,15 +109,14 @@ async def test_values_that_a_crashed_slice_has_lost_arrive_in_order(monkeypatch,
             patch.setattr(assembly, "instruct", lambda peer, instructions: [] if peer.layer == layer else instructions)
             publishing = [asyncio.ensure_future(door.publish({"n": n}, valid_for=600, key="door")) for n in (1, 2)]
             await asyncio.sleep(0.1)
-            assembly.roles[home].machine.parts.validity.searches.restart()
-            await asyncio.sleep(0.2)
+            await search_until_it_finds_a_value_in_flight(cluster, patch)
             assert not any(one.done() for one in publishing)
         assembly.crash(Peer(layer, 0))
         await asyncio.gather(*publishing)
         assert [n for n, _ in await take(subscription, 2)] == [1, 2]
 
 
-@conversation
+@simulated
 async def test_the_value_of_another_publisher_does_not_overtake_a_queued_one(monkeypatch):
     """This happens when a key of a divided condition moves, because each part is a publisher."""
     async with (
@@ -130,8 +140,7 @@ async def test_the_value_of_another_publisher_does_not_overtake_a_queued_one(mon
             patch.setattr(assembly, "instruct", hold_deliveries)
             publishing = asyncio.ensure_future(new.publish({"n": 2}, valid_for=600, key="door"))
             await asyncio.sleep(0.1)
-            assembly.roles[home].machine.parts.validity.searches.restart()
-            await asyncio.sleep(0.2)
+            await search_until_it_finds_a_value_in_flight(cluster, patch)
         assert held
         for one in held:
             assembly.perform(*one)

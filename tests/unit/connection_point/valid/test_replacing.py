@@ -28,14 +28,14 @@ from cluster.messages import (
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.cluster.connection_point import NOW_US, START_MS, packed
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.unit.connection_point.valid.support import gauge, valid
 from tests.unit.connection_point.valid.valid_disk_support import EVERYTHING, MINUTE_MS, Bench
 
 MANY = Config(layers=Layers(connection_points=3, access_points=2, matchers=2, exit_points=2))
 
 
-@conversation
+@simulated
 async def test_the_latest_is_valid_whoever_published_it_wherever() -> None:
     async with (
         LocalCluster(config=MANY) as cluster,
@@ -60,7 +60,7 @@ async def test_the_latest_is_valid_whoever_published_it_wherever() -> None:
         assert gauge(cluster, "valid_publications") == 1
 
 
-@conversation
+@simulated
 async def test_what_does_not_match_replaces_what_does() -> None:
     async with LocalCluster(config=MANY) as cluster, cluster.connect("a") as a, cluster.connect("b") as b:
         await a.publish({"n": 50}, valid_for=math.inf, key="roof")
@@ -69,7 +69,7 @@ async def test_what_does_not_match_replaces_what_does() -> None:
         assert await valid(b, "n > 40 or n == -1") == []
 
 
-@conversation
+@simulated
 async def test_many_writers_leave_one_winner() -> None:
     async with LocalCluster(config=MANY) as cluster:
         clients = [cluster.connect(f"writer-{number}", connection_point=number % 3) for number in range(6)]
@@ -85,7 +85,7 @@ async def test_many_writers_leave_one_winner() -> None:
             await client.__aexit__(None, None, None)
 
 
-@conversation
+@simulated
 async def test_who_replaces_a_publication_must_be_allowed_to_publish_it() -> None:
     users = {
         "roles": {"sensor": {"set": {"station": "{user}"}, "publish": "n > 0", "receive": "all"}},
@@ -110,7 +110,7 @@ async def test_who_replaces_a_publication_must_be_allowed_to_publish_it() -> Non
         assert gauge(cluster, "valid_publications") == 0
 
 
-@conversation
+@simulated
 async def test_what_can_be_no_key_is_refused_at_once() -> None:
     async with LocalCluster() as cluster, cluster.connect("a") as client:
         for key in (7, "x" * 1025, "\ud800"):

@@ -14,13 +14,13 @@ from cluster.config import Config, Flow, Layers, ValidSettings
 from cluster.messages import CONNECTION_POINT, Tick
 from cluster.testing import LocalCluster
 from tests.support import manual
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.unit.connection_point.valid.support import gauge, rest, take
 
 MANY = Layers(connection_points=3, access_points=2, matchers=2, exit_points=2)
 
 
-@conversation
+@simulated
 async def test_the_example_of_the_manual_prints_what_it_says() -> None:
     text = manual.marked("reference/sdk.md", "valid")
     code = text.partition("```python\n")[2].partition("```")[0].replace("from kittiwake import connect\n", "")
@@ -52,7 +52,7 @@ def closed_door(*_: object) -> None:
     raise ConnectionRefusedError("the door is closed")
 
 
-@conversation
+@simulated
 async def test_a_new_subscription_gets_the_valid_ones_that_match_then_live_ones() -> None:
     async with (
         LocalCluster(config=Config(layers=MANY)) as cluster,
@@ -75,7 +75,7 @@ async def test_a_new_subscription_gets_the_valid_ones_that_match_then_live_ones(
         assert gauge(cluster, "valid_questions") == 0
 
 
-@conversation
+@simulated
 async def test_what_is_unpublished_is_given_to_nobody_from_any_connection_point() -> None:
     async with LocalCluster(config=Config(layers=MANY)) as cluster:
         async with cluster.connect("sensor", connection_point=0) as sensor:
@@ -101,7 +101,7 @@ async def test_what_is_unpublished_is_given_to_nobody_from_any_connection_point(
         assert gauge(cluster, "valid_publications") == 2
 
 
-@conversation
+@simulated
 async def test_what_has_expired_is_given_to_nobody_and_its_memory_returns() -> None:
     async with (
         LocalCluster(connection_points=2) as cluster,
@@ -119,7 +119,7 @@ async def test_what_has_expired_is_given_to_nobody_and_its_memory_returns() -> N
         assert gauge(cluster, "valid_expired") == 100
 
 
-@conversation
+@simulated
 async def test_a_returning_subscriber_is_given_what_it_has_missed_and_nothing_twice() -> None:
     async with (
         LocalCluster(config=Config(layers=MANY)) as cluster,
@@ -146,7 +146,7 @@ async def test_a_returning_subscriber_is_given_what_it_has_missed_and_nothing_tw
         assert lab.reconnections == 1
 
 
-@conversation
+@simulated
 async def test_a_connection_point_that_leaves_hands_over_what_is_valid() -> None:
     async with (
         LocalCluster(config=Config(layers=MANY)) as cluster,
@@ -164,7 +164,7 @@ async def test_a_connection_point_that_leaves_hands_over_what_is_valid() -> None
         assert await take(subscription, 1) == [(-1, False)]  # the migration causes no duplicates
 
 
-@conversation
+@simulated
 async def test_beyond_the_limits_a_publication_is_delivered_and_not_kept() -> None:
     valid = ValidSettings(publications=2, bytes=10_000, for_s_max=100)
     async with LocalCluster(config=Config(valid=valid)) as cluster, cluster.connect("lab") as lab:
@@ -185,7 +185,7 @@ async def test_beyond_the_limits_a_publication_is_delivered_and_not_kept() -> No
             await lab.subscribe("n < 100", initial="all")  # type: ignore[arg-type]
 
 
-@conversation
+@simulated
 async def test_a_small_window_takes_the_valid_ones_bit_by_bit_and_live_ones_wait_behind_them() -> None:
     config = Config(layers=Layers(connection_points=2), flow=Flow(receive_window=4, queue_messages=1000))
     async with (
@@ -200,7 +200,7 @@ async def test_a_small_window_takes_the_valid_ones_bit_by_bit_and_live_ones_wait
         assert await take(subscription, 30) == [(n, n < 20) for n in range(30)]
 
 
-@conversation
+@simulated
 async def test_a_group_and_the_wide_stream_are_given_what_is_valid_too() -> None:
     async with LocalCluster() as cluster, cluster.connect("lab") as lab:
         await lab.publish_many([{"n": n} for n in range(4)], valid_for=60)

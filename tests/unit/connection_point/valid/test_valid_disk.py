@@ -36,9 +36,13 @@ from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from tests.support.cluster.connection_point import NOW_US, START_MS, packed, publish
-from tests.support.cluster.durable import QUICK, crash
+from tests.support.cluster.durable import QUICK
+from tests.support.cluster.faults import (
+    crash,
+    is_serving,
+)
 from tests.support.cluster.views import view
-from tests.support.conversation import conversation
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 from tests.unit.connection_point.support import recover, resume
 from tests.unit.connection_point.valid.support import gauge, rest, take
@@ -274,7 +278,7 @@ def test_who_leaves_has_nothing_on_disk_that_others_have() -> None:
 # Over a cluster ---------------------------------------------------------------------------------------------------
 
 
-@conversation
+@simulated
 async def test_a_crash_of_the_connection_point_costs_nothing_that_is_valid() -> None:
     home = Peer(CONNECTION_POINT, 0)
     layers = Layers(connection_points=2)
@@ -289,7 +293,7 @@ async def test_a_crash_of_the_connection_point_costs_nothing_that_is_valid() -> 
         await sensor.unpublish(notice)
         for _ in range(2):
             crash(cluster, home)
-            await until(lambda: home in cluster._assembly.serving)
+            await until(lambda: is_serving(cluster, home))
             subscription = await lab.subscribe("n < 100", initial="valid")
             assert await rest(sensor, subscription) == [(n, True) for n in (*range(50), 51)]
             await subscription.close()

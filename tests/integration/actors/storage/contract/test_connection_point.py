@@ -57,6 +57,7 @@ async def waits_and_resumes(config, directory, outage):
     return lines
 
 
+@pytest.mark.full
 @conversation
 async def test_it_waits_for_a_full_disk(small_disk, tmp_path):
     lines = await waits_and_resumes(small_disk.config, tmp_path, small_disk.full())
@@ -65,6 +66,7 @@ async def test_it_waits_for_a_full_disk(small_disk, tmp_path):
     )
 
 
+@pytest.mark.full
 @conversation
 async def test_it_waits_for_an_unreachable_store(proxied, proxy, tmp_path, caplog):
     assert await waits_and_resumes(proxied, tmp_path, proxy.cut()) == AWAY
@@ -84,6 +86,7 @@ async def test_it_reports_a_commit_that_does_not_return(proxied, proxy, tmp_path
     assert "waits for the store: PostgreSQL has not answered" in caplog.text
 
 
+@pytest.mark.full
 @conversation
 async def test_the_backlog_of_a_long_outage_is_bounded(proxied, proxy, tmp_path, monkeypatch):
     monkeypatch.setattr(journal, "BACKLOG", 3)

@@ -168,6 +168,7 @@ def test_a_lost_answer_is_not_confirmed_to_an_owner_that_was_replaced_meanwhile(
             store.write([SaveSession(1, b"x")])
 
 
+@pytest.mark.full
 def test_loading_survives_the_loss_of_any_answer(proxied, proxy):
     with opened(proxied) as store:
         store.write([SaveSession(1, b"0")])

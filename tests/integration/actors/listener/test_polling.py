@@ -13,6 +13,7 @@ from actors.listener import gathering, polling
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import WebRules
 from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientReads
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.skipif(not polling.IS_AVAILABLE, reason="needs epoll")
 
@@ -30,15 +31,10 @@ class Port:
         for one in event.reads if isinstance(event, ClientReads) else [event]:
             self.log.append((one.connection, one.data if isinstance(one, ClientBytes) else type(one)))
 
-    async def until(self, condition):
-        async with asyncio.timeout(20):
-            while not condition():
-                await asyncio.sleep(0.001)
-
     async def connect(self):
-        self.devices.append(socket.create_connection(self.address))
+        self.devices.append(socket.create_connection(self.address, PATIENCE_S))
         self.devices[-1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        await self.until(lambda: (len(self.devices), ClientConnected) in self.log)
+        await until(lambda: (len(self.devices), ClientConnected) in self.log)
 
     def end_batch(self):
         self.gathering._timer.cancel()
@@ -55,7 +51,7 @@ class Port:
         for _ in range(2):
             await self.connect()
             self.devices[-1].send(b"0")
-        await self.until(lambda: len(self.gathering._polled or ()) == 2)
+        await until(lambda: len(self.gathering._polled or ()) == 2)
         self.end_batch()
         self.log.clear()
 
@@ -75,7 +71,7 @@ def play(request, monkeypatch):
             port.clients.close()
             for device in port.devices:
                 device.close()
-            await port.until(lambda: not port.clients.sockets)
+            await until(lambda: not port.clients.sockets)
 
     return lambda scenario: request.param(main(scenario))
 
@@ -84,7 +80,8 @@ def test_polled_sockets_are_read_only_when_the_batch_ends(play):
     async def scenario(port):
         for device in port.devices:
             device.send(b"1")
-        await asyncio.sleep(0.01)
+        await port.connect()  # the loop has then seen everything that was sent before
+        assert port.log.pop() == (3, ClientConnected)
         assert not port.log
         assert not port.gathering._waiting
         port.end_batch()
@@ -98,7 +95,7 @@ def test_after_an_empty_batch_a_polled_socket_wakes_the_event_loop(play, monkeyp
         port.end_batch()
         monkeypatch.setattr(gathering.Gathering, "_count_sporadic", lambda *_: False)
         port.devices[0].send(b"1")
-        await port.until(lambda: port.log == [(1, b"1")])
+        await until(lambda: port.log == [(1, b"1")])
 
     play(scenario)
 
@@ -108,7 +105,7 @@ def test_a_large_message_returns_its_socket_to_the_event_loop_and_arrives_whole(
         data = bytes(range(256)) * 40
         port.devices[0].sendall(data)
         port.end_batch()
-        await port.until(lambda: port.data_of(1) == data)
+        await until(lambda: port.data_of(1) == data)
 
     play(scenario)
 
@@ -123,7 +120,7 @@ def test_a_paused_socket_is_not_polled(play):
         port.end_batch()
         assert port.log == [(2, b"1")]
         port.clients.resume(1)
-        await port.until(lambda: port.gathering._waiting)
+        await until(lambda: port.gathering._waiting)
         port.end_batch()
         assert port.data_of(1) == b"1"
 
@@ -137,7 +134,7 @@ def test_the_last_bytes_of_a_device_precede_its_next_connection(play, is_reset):
         port.devices[0].send(b"last")
         port.devices[0].close()
         await port.connect()
-        await port.until(lambda: (1, ClientClosed) in port.log)
+        await until(lambda: (1, ClientClosed) in port.log)
         assert port.log[0] == (1, b"last")
 
     play(scenario)
@@ -150,7 +147,7 @@ def test_unread_bytes_arrive_although_a_write_has_found_the_connection_reset(pla
         port.devices[0].close()
         port.clients.send(1, b"reply")
         port.clients.flush()
-        await port.until(lambda: port.log == [(1, b"last"), (1, ClientClosed)])
+        await until(lambda: port.log == [(1, b"last"), (1, ClientClosed)])
         assert len(port.gathering._polled) == 1
 
     play(scenario)
@@ -160,9 +157,8 @@ def test_the_broker_can_close_a_polled_connection(play):
     async def scenario(port):
         port.clients.send(1, b"bye")
         port.clients.end(1)
-        await asyncio.sleep(0.01)
-        assert port.devices[0].recv(10) == b"bye"
+        assert await asyncio.to_thread(port.devices[0].recv, 10) == b"bye"
         port.devices[0].close()
-        await port.until(lambda: port.log == [(1, ClientClosed)])
+        await until(lambda: port.log == [(1, ClientClosed)])
 
     play(scenario)
