@@ -77,7 +77,7 @@ def install_lowest(folder: Path) -> None:
     install = ("pip", "install", "--quiet", "--python", str(folder))
     uv(*install, "--upgrade", "--exact", "--resolution", "lowest-direct", *wanted, cwd=folder)
     uv(*install, "--no-deps", "--editable", str(ROOT), cwd=folder)
-    print(f"PATH={folder / 'bin'}:$PATH pytest")
+    print(f"PATH={folder / 'bin'}:$PATH pytest --full")
 
 
 def main() -> None:

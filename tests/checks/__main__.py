@@ -1,0 +1,77 @@
+"""The commands of `.ci/release` and `.ci/soak`. docs/internals/testing.md describes them."""
+
+from __future__ import annotations
+
+import random
+import signal
+import sys
+import time
+
+import click
+
+from tests.checks import plan
+from tests.checks.record import Result, Source, open_record
+from tests.checks.runner import run_chunks
+
+FRESH_SEEDS = range(10**6, 10**9)
+
+
+@click.group()
+def main() -> None:
+    """Run the checks that `.ci/run` leaves out."""
+
+
+@main.command()
+@click.argument("parts", nargs=-1, type=click.Choice(plan.PARTS))
+@click.option("--first", type=int, help="The first seed. By default, it is derived from the source.")
+@click.option("--retry", is_flag=True, help="Also run the chunks that have failed on this source.")
+def release(parts: tuple[str, ...], first: int | None, retry: bool) -> None:
+    """Run the chunks of the named parts, or of all, that have no result for this source yet."""
+    began_s = time.monotonic()
+    with open_record() as record:
+        source = Source()
+        first = random.Random(source.common).choice(FRESH_SEEDS) if first is None else first
+        tests = [] if parts == ("seeds",) else plan.marked_chunks("slow")
+        planned = dict.fromkeys([*plan.still_existing(record.unresolved(source)), *plan.seed_chunks(first), *tests])
+        chunks = sorted((one for one in planned if one.part in (parts or plan.PARTS)), key=lambda one: one.load)
+        earlier = {one: record.results_of(one, source) for one in chunks}
+        due = [one for one in chunks if not earlier[one] or (retry and not earlier[one][-1].has_passed)]
+        click.echo(f"Source {source.common}, seeds from {first}: {len(due)} of {len(chunks)} chunks to run.")
+        run_chunks(due, record, source)
+        finish([record.results_of(one, source) for one in chunks], began_s)
+
+
+@main.command()
+@click.argument("minutes", type=click.FloatRange(0, min_open=True))
+@click.option("--first", type=int, default=lambda: random.choice(FRESH_SEEDS), help="The first seed; else random.")
+def soak(minutes: float, first: int) -> None:
+    """Run fresh seeds and the soak tests for this many minutes."""
+    began_s = time.monotonic()
+    until_s = began_s + 60 * minutes
+    with open_record() as record:
+        source, rounds, results = Source(), plan.soak_rounds(first), []
+        click.echo(f"Source {source.common}, seeds from {first}.")
+        while time.monotonic() < until_s:
+            results += run_chunks(next(rounds), record, source, until_s)
+    if not results:
+        raise click.ClickException("no chunk has ended in this time; allow more minutes")
+    finish([[one] for one in results], began_s)
+
+
+def finish(histories: list[list[Result]], began_s: float) -> None:
+    """Print every failure among the results of each chunk, and exit with 1 unless all last results are passes."""
+    for results in histories:
+        for one in results:
+            if not one.has_passed:
+                outcome = "FAILED, and passed a retry" if results[-1].has_passed else "FAILED"
+                click.echo(f"{outcome}: python -m {one.command}\n    see {one.log}")
+    failed = sum(not results[-1].has_passed for results in histories)
+    minutes = (time.monotonic() - began_s) / 60
+    click.echo(f"chunks: {len(histories) - failed} passed, {failed} failed; this run took {minutes:.1f} minutes")
+    sys.exit(1 if failed else 0)
+
+
+if __name__ == "__main__":
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    main()

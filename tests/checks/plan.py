@@ -1,0 +1,114 @@
+"""Divides the long checks into chunks: commands of about a minute, which pass or fail on their own."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import random
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+
+from tests.autoscale.scenarios import SCENARIOS
+from tests.support.scheduling import Load, load_of
+
+
+class Chunk(NamedTuple):
+    command: str
+    """The arguments of `python -m`."""
+
+    @property
+    def is_pytest(self) -> bool:
+        return self.command.startswith("pytest ")
+
+    @property
+    def path(self) -> str:
+        """The test file, or the simulator's module without a suffix."""
+        words = self.command.split()
+        return words[-1] if self.is_pytest else words[0].replace(".", "/")
+
+    @property
+    def load(self) -> Load:
+        return load_of(self.path)
+
+    @property
+    def part(self) -> str:
+        if not self.is_pytest:
+            return "seeds"
+        return next(part for part, prefix in TEST_PARTS.items() if self.path.startswith(prefix))
+
+
+TEST_PARTS = {
+    "machines": "tests/live/test_machines.py",
+    "starts": "tests/live/test_ready.py",
+    "releases": "tests/live/test_releases.py",
+    "spark": "tests/spark/",
+    "slow": "",
+}
+"""The parts with slow tests, each with the prefix of its files. The first match counts."""
+PARTS = ("seeds", *TEST_PARTS)
+
+SIMULATORS = {
+    "tests.sim": 200,
+    "tests.sim --scenario '*'": 125,
+    "tests.sim --scenario 'processes*'": 50,
+    "tests.sim.combined": 300,
+    "tests.sim.divided": 60,
+    "tests.sim.edge": 40,
+    "tests.sim.links": 15,
+    "tests.sim.machines": 60,
+    "tests.sim.replay": 100,
+    "tests.sim.sources": 100,
+    "tests.properties.test_durable_world": 100,
+    "tests.properties.test_durable_world --shared": 100,
+    "tests.properties.leaks": 3,
+    "tests.differential": 200,
+    "tests.properties.test_ways_in": 5,
+}
+"""Each simulator's command, with the number of seeds in a chunk."""
+AUTOSCALER_SCENARIOS = 3
+"""The number of scenarios in a chunk. All of them would take minutes for one seed."""
+
+
+def seed_chunks(first: int) -> list[Chunk]:
+    """Return one range of seeds for every simulator."""
+    scenarios = random.Random(first).sample(sorted(SCENARIOS), AUTOSCALER_SCENARIOS)
+    simulators = SIMULATORS | {" --scenario ".join(["tests.autoscale", *scenarios]): 1}
+    return [Chunk(f"{command} --first {first} --seeds {seeds}") for command, seeds in simulators.items()]
+
+
+@functools.cache
+def marked_chunks(tier: str) -> list[Chunk]:
+    """Return a chunk for every file that has tests of this tier."""
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-n0", "-m", tier]
+    done = subprocess.run(command, capture_output=True, text=True)
+    if done.returncode:
+        raise click.ClickException(f"pytest cannot collect the tests:\n{done.stdout}{done.stderr}")
+    files = dict.fromkeys(line.partition("::")[0] for line in done.stdout.splitlines() if "::" in line)
+    return [Chunk(f"pytest --strict-skips -m {tier} {file}") for file in files]
+
+
+def still_existing(chunks: list[Chunk]) -> Iterator[Chunk]:
+    """Leave out the recorded chunks whose simulator or tests have since been removed."""
+    for chunk in chunks:
+        if chunk.is_pytest:
+            exists = chunk in marked_chunks(chunk.command.split()[-2])
+        else:
+            exists = Path(chunk.path).is_dir() or Path(f"{chunk.path}.py").exists()
+        if exists:
+            yield chunk
+
+
+def soak_rounds(first: int) -> Iterator[list[Chunk]]:
+    """Yield rounds without end: new seeds for every simulator, and then one file of soak tests."""
+    rng = random.Random(first)  # short soaks must not all run the same few chunks
+    tests = list(marked_chunks("soak"))
+    rng.shuffle(tests)
+    for seed, test in zip(itertools.count(first, max(SIMULATORS.values())), itertools.cycle(tests)):
+        chunks = seed_chunks(seed)
+        rng.shuffle(chunks)
+        yield [*chunks, test]
