@@ -23,6 +23,7 @@ async def until(device, last):
     return topics
 
 
+@pytest.mark.full(after=1)
 @NEEDED
 @pytest.mark.parametrize("settings", [(), ("bridge_protocol_version mqttv31",), ("bridge_protocol_version mqttv50",)])
 def test_a_bridge_carries_each_message_once_in_both_directions(settings):

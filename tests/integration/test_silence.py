@@ -76,6 +76,7 @@ def test_a_program_with_another_filter_hears_everything(served: Served) -> None:
     assert printed([sys.executable, "-c", DEAF, url, "no2 > 50", "publish"]) == "True 12000 {0: 'no2 > 40'}\n"
 
 
+@pytest.mark.full
 def test_the_example_of_the_readme_goes_on(served: Served) -> None:
     assert printed([sys.executable, "-c", README, served[0]]) == "12000 {}\n"
 

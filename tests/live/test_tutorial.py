@@ -26,7 +26,6 @@ pytestmark = [
 ]
 
 
-@pytest.mark.quick
 def test_from_a_device_to_an_alarm_to_a_chart_to_a_webhook(tmp_path):
     port = free_ports(4)
     text = page("start/tutorial.md").replace("1883", str(port + 1)).replace("7380", str(port + 2))

@@ -31,7 +31,6 @@ async def test_a_user_changes_only_what_the_role_may_publish(api, hook, director
     assert found == [{"id": "R1", "type": "Room", "owner": "s1", "t": 2}]
 
 
-@pytest.mark.full
 @with_users
 async def test_queries_and_notifications_show_only_what_the_role_may_receive(api, hook, directory):
     maria, three = login("maria"), login("three")

@@ -23,6 +23,7 @@ KNOWN = {
 """For each mutant, the seed that is tried first and the invariant that it breaks."""
 
 
+@pytest.mark.full(after=40)
 @pytest.mark.parametrize("seed", [*range(60), *SHARING[:5], 295063719])  # the last widens a role during a recovery
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"

@@ -15,6 +15,7 @@ from tests.sim.detection import first_catch
 from tests.sim.plan import SCENARIOS
 from tests.sim.run import play
 from tests.sim.world import World
+from tests.support.selection import full
 
 mixed_run = lru_cache(20)(play)
 """The outcome of a seed of the mixed scenario, which several tests examine."""
@@ -26,7 +27,7 @@ def test_no_promise_is_broken(seed: int) -> None:
     assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"
 
 
-@pytest.mark.parametrize(("seed", "scenario"), list(enumerate(SCENARIOS)))
+@pytest.mark.parametrize(("seed", "scenario"), [full(*one) if one[0] % 2 else one for one in enumerate(SCENARIOS)])
 def test_no_promise_is_broken_by(seed: int, scenario: str) -> None:
     """The scenarios take turns, as in `python -m tests.sim --scenario '*'`."""
     outcome = play(seed, scenario)

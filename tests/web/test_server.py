@@ -241,7 +241,7 @@ async def test_the_command_serves_by_tls_takes_up_a_renewed_certificate_and_ends
             await process.communicate(b"")
 
 
-@pytest.mark.full(after=5)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("web", "outline", "error"),
     [

@@ -89,6 +89,7 @@ async def test_a_durable_session_outlasts_its_queue_and_a_restart_without_output
         assert not sink.dropped
 
 
+@pytest.mark.full
 @conversation
 async def test_an_incomplete_past_is_refused_with_the_earliest_complete_time(tmp_path):
     write_users(tmp_path, ana={"receive": "n < 3", "publish": "all", "past": "1h"}, bo={"receive": "all"})

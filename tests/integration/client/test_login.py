@@ -677,6 +677,7 @@ def test_a_user_who_is_removed_ends_with_its_client() -> None:
     run(main)
 
 
+@pytest.mark.full
 def test_sessions_that_live_elsewhere_or_move_are_reached_by_tls(authority: Authority, tmp_path: Path) -> None:
     """The connection points advertise IP addresses, but their certificate is for a host name."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
@@ -14,6 +15,7 @@ from tests.support.conversation import conversation
 from tests.support.processes import COMMAND
 
 
+@pytest.mark.full
 @conversation
 async def test_the_last_reading_of_each_key_stays_valid():
     readings = [{"at": {"station": n % 2}, "n": n} for n in range(200)]

@@ -9,6 +9,7 @@ import pytest
 from bench import folds
 
 
+@pytest.mark.full
 def test_each_rule_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
     status = folds.main(["--matches", "3000", "--keys", "10", "--repeats", "1", "--commit", "1500", "--json"])
     figures = json.loads(capsys.readouterr().out)

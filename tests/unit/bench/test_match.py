@@ -42,6 +42,7 @@ def test_the_three_engines_agree(name: str, capsys: pytest.CaptureFixture[str]) 
     assert result["ratio"] > 0
 
 
+@pytest.mark.full
 def test_a_permission_is_one_more_condition(capsys: pytest.CaptureFixture[str]) -> None:
     found = {}
     for permission in workloads.PERMISSIONS:
@@ -72,6 +73,7 @@ def test_dump_writes_the_input(tmp_path: Path) -> None:
     assert all(any(filter_.matches(publication) for filter_ in filters) for publication in publications)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", workloads.NAMES)
 def test_forms_are_what_parsing_the_text_gives(name: str) -> None:
     for distribution in ("uniform", "zipf") if name.startswith("sgim") else ("uniform",):

@@ -358,6 +358,7 @@ def test_a_cancelled_publish_is_sent_or_not_and_leaves_no_hole() -> None:
     run(main)
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("ack", ["none", "matched"])
 @pytest.mark.parametrize("window", [1, 7, 8192])
 def test_publish_many(ack: Any, window: int) -> None:

@@ -119,6 +119,7 @@ class _Swap:
         return [one]
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize(
     ("fault", "complaint"),
     [
@@ -164,6 +165,7 @@ def test_the_innermost_exception_is_told() -> None:
     assert _first(BaseExceptionGroup("g", [ExceptionGroup("h", [inner]), ValueError()])) is inner
 
 
+@pytest.mark.full
 def test_oracle_processes_agree_with_the_evaluator() -> None:
     source = Source(None, 1_000)
     filters = [interest.filter for interest in CITY]

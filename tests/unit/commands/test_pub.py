@@ -85,6 +85,7 @@ def test_a_terminal_is_told_what_to_type_and_what_became_of_it() -> None:
     assert shown.splitlines()[-2:] == [b"", b"1 reading published, 0 refused, 0 bad lines"]
 
 
+@pytest.mark.full
 def test_ctrl_c_at_a_terminal_gives_the_counts() -> None:
     terminal, stdin = os.openpty()
     root = Path(__file__).parents[3]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from cluster.connection_point.clients.authentication import CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
 from cluster.connection_point.clients.refusal_log import LINES_PER_S
@@ -65,6 +66,7 @@ def test_a_certificate_is_enough(edge: Edge) -> None:
     assert welcome.client_id == "gateway/1"
 
 
+@pytest.mark.full
 def test_every_refusal_is_told_after_a_second_with_the_same_bytes(edge: Edge) -> None:
     """An unknown name, a wrong secret, a disabled user, one with no secret, a wrong password: 2,000 of each."""
     for _ in range(20):

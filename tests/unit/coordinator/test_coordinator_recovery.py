@@ -321,6 +321,7 @@ def test_a_role_that_never_joins_is_given_up_and_started_again() -> None:
     check_over(control, M1)
 
 
+@pytest.mark.full
 def test_one_that_gets_on_with_loading_is_not_given_up() -> None:
     control = served()
     control.silent.add(M1)

@@ -263,6 +263,7 @@ OUTAGES = (
 )
 
 
+@pytest.mark.full(after=45)
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_a_case(case, mode):

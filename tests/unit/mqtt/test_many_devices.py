@@ -144,6 +144,7 @@ def test_a_stream_whose_reads_all_end_within_a_packet_is_not_taken_for_stuck():
     assert fleet.closed == {1}
 
 
+@pytest.mark.full
 def test_of_many_devices_exactly_the_silent_ones_are_closed_and_the_gauges_follow():
     fleet = Fleet(1200, keep_alive=2)
     fleet.send({number: SubscribePacket(1, (TopicRequest(f"set/{number}", 0),)) for number in range(1, 1201)})

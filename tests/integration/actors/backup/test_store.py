@@ -48,6 +48,7 @@ def restored(file):
     return load_config(file.with_name("new") / "broker.yaml")
 
 
+@pytest.mark.full
 def test_all_slots_are_exported_as_of_one_instant_and_no_writer_is_fenced(file, monkeypatch):
     config = load_config(file)
     with pytest.raises(BackupError, match="holds no data"):

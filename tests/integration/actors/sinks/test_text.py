@@ -47,6 +47,7 @@ async def test_apprise_does_not_reveal_the_url():
     assert "s3cret" not in str(caught.value)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("text", ["@here {v}", None])
 @conversation
 async def test_a_value_forms_no_mention_or_link_in_mattermost(text):

@@ -30,6 +30,7 @@ def plain_mean(readings, last, hours):
     return pytest.approx(fmean(means), rel=1e-5) if len(means) >= NEEDED[hours] else None
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("seed", range(12))
 def test_means_count_each_reading_once_however_often_and_by_whichever_way_it_comes(seed):
     rng = random.Random(seed)

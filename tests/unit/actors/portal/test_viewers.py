@@ -41,6 +41,7 @@ class Browser:
                 del self.rows[name]
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("seed", range(20))
 def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_questions(seed):
     rng = random.Random(seed)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 from cluster.config import Config
 from cluster.connection_point.subscribing.changes import CHANGE_BYTES_IN_FLIGHT, CHANGES_IN_FLIGHT
@@ -66,6 +67,7 @@ def test_a_flood_of_requests_takes_turns_with_the_others() -> None:
     assert [one.request for one in said if isinstance(one, frames.Refused)] == list(range(answered, 1000))
 
 
+@pytest.mark.full
 def test_everybody_behind_gets_on_in_every_round() -> None:
     edge = Edge(Config())
     clients = [edge.login(f"client-{number}") for number in range(30)]

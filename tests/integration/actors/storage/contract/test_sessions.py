@@ -108,6 +108,7 @@ def test_a_fresh_start_keeps_only_the_dead_letters_and_counts_incarnations_from_
     assert read_dead_letters(config)[-1] == b"kept"
 
 
+@pytest.mark.full(after=1)
 def test_a_former_owner_and_its_successor_never_both_write(config, monkeypatch):
     """SQLite's lock keeps the successor out until the former owner has ended. PostgreSQL refuses the former owner."""
     connect = sqlite3.connect
