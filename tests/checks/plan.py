@@ -87,7 +87,7 @@ def marked_chunks(tier: str) -> list[Chunk]:
     command = [sys.executable, "-m", "pytest", "--collect-only", "-n0", "-m", tier]
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode:
-        raise click.ClickException(f"pytest cannot collect the tests:\n{done.stdout}{done.stderr}")
+        raise click.ClickException(f"pytest cannot collect the tests:\n{done.stdout[-2000:]}{done.stderr}")
     files = dict.fromkeys(line.partition("::")[0] for line in done.stdout.splitlines() if "::" in line)
     return [Chunk(f"pytest --strict-skips -m {tier} {file}") for file in files]
 

@@ -42,7 +42,7 @@ def check(spark, path, trees, drawn):
             assert one is (True if true else False if false else None), f"{tree} on {attributes}"
 
 
-@pytest.mark.parametrize(("seed", "count"), [(0, 10), soak(3, 150), slow(1, 50), slow(2, 30)])
+@pytest.mark.parametrize(("seed", "count"), [(0, 10), soak(3, 150), soak(1, 50), slow(2, 30)])
 def test_random_filters(spark: SparkSession, tmp_path: Path, seed: int, count: int) -> None:
     rng, chosen = random.Random(seed), filters(seed, count, levels=seed % 3)
     drawn = [near_values(one.normal_form, rng) for one in chosen for _ in range(4)]

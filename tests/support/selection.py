@@ -49,8 +49,9 @@ def soak(*values):
 
 
 def seeds(default, total):
-    """Return the seeds below `total` for `parametrize`; all but the first `default` seeds are marked slow."""
-    return [*range(default), *map(slow, range(default, total))]
+    """Return the seeds below `total` for `parametrize`: `default` unmarked ones, five slow ones, and then soak."""
+    further = range(default, total)
+    return [*range(default), *map(slow, further[:5]), *map(soak, further[5:])]
 
 
 def pytest_addoption(parser):
