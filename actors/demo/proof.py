@@ -36,7 +36,7 @@ from actors.runtime.node import available_cores
 from actors.startup.run_files import running_at
 from actors.status_text import lost_members
 from actors.text_table import aligned
-from cluster.config import ClientPort, Config, Timing, load_config
+from cluster.config import ClientPort, Config, StoreSettings, Timing, load_config
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.helpers.quantities import plural
@@ -146,6 +146,8 @@ async def demo(
         if running_at(config.directory) is None:
             demo_city.delete_earlier_readings(config)
     config = without_login(config, show)
+    if not is_own:
+        config = apart_from_stored_data(config, show)
     if report is not None:
         interests = (*interests, ARCHIVE)
         config = with_output(config, report / OUTPUT, show)
@@ -159,7 +161,7 @@ async def demo(
                 if open_page is not None:
                     open_page(page.url + demo_city.FIRST_VIEW)
             show("starting the cluster")
-            broker = await stack.enter_async_context(launch(config, fresh=is_own, say=show))
+            broker = await stack.enter_async_context(launch(config, fresh=True, say=show))
             arm_signals()  # starting Ray has replaced the SIGTERM handler
             if page is not None:
                 page.announce(matchers=config.layers.matchers)
@@ -225,6 +227,18 @@ def without_login(config: Config, show: Show) -> Config:
             "choose a configuration with another data_directory"
         )
     return config
+
+
+def apart_from_stored_data(config: Config, show: Show) -> Config:
+    """Keep the demo away from an existing cluster, whose queues, output and sinks would take its readings for real."""
+    if config.store.url is None and not any(config.directory.glob("*.db")):
+        return config
+    folder = str(config.directory / "kittiwake-demo")
+    show(f"this cluster may have data, so the demo runs in {folder}, without its store, sinks and pipeline")
+    output = msgspec.structs.replace(config.output, path=config.output.path and f"{folder}/{OUTPUT}")
+    return msgspec.structs.replace(
+        config, data_directory=folder, output=output, store=StoreSettings(), sinks={}, pipeline=None
+    )
 
 
 def with_output(config: Config, folder: Path, show: Callable[[str], None]) -> Config:

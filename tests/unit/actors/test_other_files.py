@@ -13,7 +13,7 @@ from actors.demo import proof
 from actors.storage.recording import Recorder
 from actors.storage.session_store import delete_sessions
 from actors.web.console.devices import screen
-from cluster.config import Config
+from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import replace_file
 from cluster.output.disk import LocalDisk
@@ -72,6 +72,12 @@ def test_the_demo_keeps_the_state_of_a_configured_cluster(tmp_path, monkeypatch)
     monkeypatch.setattr("actors.web.child.web_child", lambda *_: nullcontext())
     monkeypatch.setattr("actors.web.listening.check_page", lambda _: None)
     monkeypatch.setattr(proof, "Oracle", lambda *_: nullcontext())
+    sinks = {"chat": {"filter": "true", "webhook": {"url": "http://127.0.0.1:9"}}}
+    config = config_from({"data_directory": str(tmp_path), "output": {"path": str(tmp_path / "out")}, "sinks": sinks})
+    assert proof.apart_from_stored_data(config, print) is config
+    (tmp_path / "sessions-0.db").touch()
     with pytest.raises(KittiwakeError, match="not started"):
-        asyncio.run(proof.demo(Config(data_directory=str(tmp_path)), None, 1, lambda: None, lambda _: None))
-    assert not launch.call_args.kwargs["fresh"]
+        asyncio.run(proof.demo(config, None, 1, lambda: None, lambda _: None))
+    (used,) = launch.call_args.args
+    assert used.directory == used.output_folder.parent == tmp_path / "kittiwake-demo"
+    assert not used.sinks
