@@ -19,6 +19,7 @@ from typing import IO, Final
 from actors.backup.archive import ArchiveWriter, BackupError, chunks_of
 from actors.storage.output_storage import output_places
 from cluster.config import Config
+from cluster.output.continuity import check_manifests
 from cluster.output.disk import LocalDisk, ReadableDisk
 from cluster.output.identity import id_files
 from cluster.output.manifest import Segment, newest, read_manifest, read_newest, slot_folder, slots_in
@@ -35,6 +36,8 @@ class OutputCopy:
         self._archive, self._folder, self._notes = archive, folder, notes
         self._manifests: ReadableDisk = self._disk
         self._unlisted: set[str] = set()
+        if config.store.url is None:  # the copy would silently lack the segments that no manifest lists
+            check_manifests(self._disk, self._local)
 
     def log_name(self, config: Config) -> str:
         """Return the output's name in the store."""

@@ -71,6 +71,16 @@ def seal_left(storage: OutputStorage) -> None:
         click.echo(f"kittiwake: rows that wait to be sealed are not read: {error}", err=True)
 
 
+def warn_of_unlisted(storage: OutputStorage) -> None:
+    from cluster.output.continuity import check_manifests
+    from cluster.output.errors import OutputError
+
+    try:
+        check_manifests(storage.disk, None)
+    except OutputError as error:
+        click.echo(f"warning: {error}", err=True)
+
+
 def report_sealed(done: Adopted) -> None:
     if done.rows:
         click.echo(f"kittiwake: sealed {plural(done.rows, 'row')} that a cluster has left", err=True)
@@ -113,6 +123,7 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool, pat
     config = config_for(place, config_path)
     with storage_of(config) as storage:
         log = log_on(storage.disk)
+        warn_of_unlisted(storage)
     segments = log.segments()
     if paths:
         root = output_location(config)
@@ -200,6 +211,7 @@ def tail(
     with storage_of(config_for(place, config_path)) as storage:
         seal_left(storage)
         log = log_on(storage.disk)
+        warn_of_unlisted(storage)
     selection = Selection(log, filter, 0 if past is None else time_us(past.since, time.time_ns() // 1000))
     if past is not None and click.get_current_context().get_parameter_source("count") is ParameterSource.DEFAULT:
         count = None

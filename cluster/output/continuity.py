@@ -39,7 +39,7 @@ def segment_files(disk: ReadableDisk, since: str = "") -> dict[str, SegmentName]
     return {f"{day}/{name}": one for day in days for name in disk.names(day) if (one := segment_named(name))}
 
 
-def check_manifests(disk: Disk, local: ReadableDisk) -> None:
+def check_manifests(disk: Disk, local: ReadableDisk | None) -> None:
     """Check the manifests of all slots, including the slots of which only segments remain."""
     for slot in sorted({*slots_in(disk), *(one.slot for one in segment_files(disk).values())}):
         check_manifest(disk, local, slot)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from actors.backup.output import OutputCopy
 from actors.storage.damage import damaged_files, replace_damaged_state
 from actors.storage.output_lock import join_output
 from cluster.output.continuity import REMEDY
@@ -149,3 +150,12 @@ def test_an_old_write_ahead_file_does_not_excuse_the_later_segments(disk, tmp_pa
     shutil.copytree(tmp_path / "copy", folder)
     with pytest.raises(OutputError, match="the manifest is outdated"):
         start(disk)
+
+
+def test_no_backup_or_listing_omits_the_segments_silently(disk, tmp_path):
+    seal(start(disk)).close()
+    manifest_in(disk).unlink()
+    with pytest.raises(OutputError, match="the manifest is missing"):
+        OutputCopy(settings(tmp_path), None, "output", [])
+    for command in ("ls", "tail"):
+        assert "the manifest is missing" in kittiwake(command, disk.root).stderr
