@@ -17,7 +17,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target, without
 from cluster.coordinator.waves import Waves
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, MATCHER, Peer
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, MATCHER, Log, Peer
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, group_moves, moved_groups
 
@@ -114,6 +114,14 @@ class ScaleRequests:
             asked = ", ".join(f"{name}={count}" for name, count in sizes.items())
             self._operations.begin(stored.target, stored.strategy, 0)
             self._operations.end("aborted", f"the configuration asks for {asked}: {error}")
+            self._shared.out.append(Log(f"cannot scale to the configured {asked}: {error}"))
+
+    def report_closed_ports(self) -> None:
+        """Log that no connection point serves the configured ports, as after `client_port.shared` is turned off."""
+        port, first = self._config.client_port, min(self._shared.stored.wanted[CONNECTION_POINT])
+        if first and port.port and not port.is_shared:
+            remedy = f"run `kittiwake replace connection_point {first}`, or set client_port.shared"
+            self._shared.out.append(Log(f"the configured ports are closed without connection_point 0; {remedy}"))
 
     def plan(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return what `scale` would do with these arguments, without doing it."""
