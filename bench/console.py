@@ -115,7 +115,7 @@ async def fleet(url: str, devices: int, stored: int, pipe: Any) -> None:
 
 async def load_pages(url: str, key: str, loads: int) -> tuple[dict[str, list[float]], list[Requests]]:
     """Return the times in which each page appeared in Chromium, and the requests of each page."""
-    from tests.web.browser import chromium, opened
+    from tests.support.web.browser import chromium, opened
 
     times_ms: dict[str, list[float]] = {}
     requests = {}
