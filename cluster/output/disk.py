@@ -1,6 +1,6 @@
 """The file system interface of the output log. Paths are relative to the log's folder, separated by `/`.
 
-The interface is small so that tests can substitute a fake (`tests/properties/disks.py`) that crashes at every
+The interface is small so that tests can substitute a fake (`tests/support/output/disks.py`) that crashes at every
 operation.
 
 LocalDisk is a local folder. The other implementations are in `remote_disk.py`, `s3.py` and, for PostgreSQL,

@@ -17,7 +17,7 @@ from tests.autoscale.__main__ import main
 from tests.autoscale.cluster import Cluster
 from tests.autoscale.run import START, play
 from tests.autoscale.scenarios import SCENARIOS
-from tests.support.selection import seeds, slow
+from tests.support.selection import seeds, slow, soak
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 COARSE_S = 60.0
@@ -36,7 +36,7 @@ def first_s(request) -> float:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("hours", [3, slow(24)])
+@pytest.mark.parametrize("hours", [3, soak(24)])
 def test_steady_load_changes_nothing(policy: ScalingPolicy, hours: int) -> None:
     outcome = play(1, dataclasses.replace(SCENARIOS["steady"], hours=hours), policy, COARSE_S)
     assert outcome.trouble == []
@@ -56,7 +56,7 @@ def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
 
 @pytest.mark.full
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first", "cost-first", "cupus"])
-@pytest.mark.parametrize("seed", [15, slow(24)])
+@pytest.mark.parametrize("seed", [15, soak(24)])
 def test_steady_noise_changes_nothing_under_any_policy_with_the_default_tolerance(name: str, seed: int) -> None:
     """These seeds put the exit point 2% below the edge of the balanced policy's band, and trends rest on few samples.
     `python -m tests.autoscale --scenario steady` simulates a whole day.

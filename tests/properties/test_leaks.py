@@ -38,7 +38,7 @@ def widened(text):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=slow) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 6))])
 def test_nothing_leaks(tmp_path, seed):
     asyncio.run(run(tmp_path, seed, quick=not seed))
 

@@ -48,7 +48,7 @@ def compiling(spark):
         spark.conf.set(name, value)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @needs_madrid
 def test_the_daily_aggregates_of_2017_equal_those_of_duckdb(compiling, tmp_path):
     asyncio.run(publish(tmp_path))

@@ -21,7 +21,7 @@ def test_top_ten_means_and_exceedances_equal_sparks(spark, tmp_path, divided):
 
 
 @needs_madrid
-@pytest.mark.parametrize("days", [pytest.param(3, id="clock changes"), pytest.param(366, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("days", [pytest.param(3, id="clock changes"), pytest.param(366, marks=pytest.mark.soak)])
 def test_means_by_local_day_equal_sparks(spark, tmp_path, days):
     """Compare the NO2 means of the local days that lie within `days` of a clock change."""
     changes = (1_490_490_000, 1_509_238_800)  # 26 March and 29 October 2017, 01:00 UTC

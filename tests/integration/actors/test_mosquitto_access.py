@@ -31,6 +31,7 @@ from cluster.users.permission import Permission
 from tests.support.brokers.listeners import free_ports, serving
 from tests.support.conversation import conversation
 from tests.support.mqtt.device import Device
+from tests.support.selection import seeds
 
 MOSQUITTO = shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/sbin")
 WORDS = ["a", "b", "a b", "c_", "cx", "", "{user}"]
@@ -109,7 +110,7 @@ async def access_at(port: int, open_port: int, topics: list[str]) -> Access:
 
 @pytest.mark.full
 @pytest.mark.skipif(MOSQUITTO is None, reason="mosquitto (Debian) is not installed")
-@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 60))])
+@pytest.mark.parametrize("seed", seeds(3, 60))
 @conversation
 async def test_both_brokers_allow_the_same(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
