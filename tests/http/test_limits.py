@@ -30,6 +30,7 @@ async def raw_request(url, line, headers, body):
         writer.close()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_refused_body_is_not_inflated(tmp_path, monkeypatch):
     from aiohttp import StreamReader

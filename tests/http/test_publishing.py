@@ -242,6 +242,7 @@ async def test_a_payload_rule_splits_messages_and_uplinks(tmp_path):
         assert "`split: true`" in (await api.post("topics/other", rows, user="boss"))["warning"]
 
 
+@pytest.mark.full
 @conversation
 async def test_mqtt_subscribers_get_a_posted_split_message_as_they_get_one_from_mqtt(tmp_path):
     set_users(tmp_path, ROLES | {"cool": {"publish": "temp < 500", "receive": "temp < 50"}})

@@ -38,6 +38,7 @@ def test_the_server_outlives_a_restart_of_its_cluster_but_not_a_reset(tmp_path):
     asyncio.run(run())
 
 
+@pytest.mark.full
 def test_updates_and_notifications_continue_while_connection_points_are_replaced(tmp_path):
     async def run():
         async with edge_broker(tmp_path) as broker, endpoint() as hook, ngsi_api(broker.config) as api:

@@ -57,6 +57,7 @@ async def test_close_updates_are_all_notified_in_order_despite_dead_endpoints(ap
         assert await failing.values("n", 40) == list(range(40))
 
 
+@pytest.mark.full
 @scenario
 async def test_waiting_notifications_survive_the_server_and_follow_a_corrected_url(api, hook, broker):
     async with endpoint() as wrong:

@@ -56,6 +56,7 @@ def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
                     fold.pause(now_us, now_us + SECOND)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("rule", ["every 1h", "when mean(x, 1h) > 5 per all", "when x > 5 per all ordered"])
 def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
     fold = Fold(parse_query(rule), 0)

@@ -50,6 +50,7 @@ def test_index_equals_scan_under_changes(seed: int) -> None:
     assert found > 0
 
 
+@pytest.mark.full
 def test_large_clusters_grow_split_and_shrink() -> None:
     rng = random.Random(5)
     index, scan = Index(), Scan()

@@ -67,6 +67,7 @@ def test_what_is_refused_as_never_true_never_is(seed: int) -> None:
     assert refused > 300
 
 
+@pytest.mark.full
 def test_the_normal_form_keeps_its_promises() -> None:
     for each in filters(7, 1500, 3):
         assert 1 <= len(each.normal_form) <= 1024

@@ -60,6 +60,7 @@ def deaths(seed: int, step: int) -> Iterator[tuple[Disk, Story]]:
             yield state
 
 
+@pytest.mark.full
 def test_the_trace_does_everything() -> None:
     disk, story = begun(1)
     story.go_on(disk, OPERATIONS)

@@ -20,7 +20,6 @@ def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path) ->
     assert (outcome.lost, outcome.doubled) == (0, 0)
 
 
-@pytest.mark.quick
 def test_a_restarted_query_repeats_its_batch_and_accepts_only_the_same_rows(
     spark: SparkSession, tmp_path: Path
 ) -> None:

@@ -124,6 +124,7 @@ async def test_an_operation_that_is_forgotten() -> None:
 # In one process ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @conversation
 async def test_a_local_cluster_scales_while_it_is_used() -> None:
     async with LocalCluster() as cluster, cluster.connect("lab") as client:

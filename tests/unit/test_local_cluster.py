@@ -364,6 +364,7 @@ async def never_reads(local: LocalCluster, policy: str) -> tuple[Client, Subscri
     return client, await client.subscribe("loud == true", policy=policy)  # type: ignore[arg-type]
 
 
+@pytest.mark.full
 @conversation
 async def test_a_slow_subscriber_with_block_stops_its_publishers_and_nobody_else() -> None:
     async with (

@@ -100,6 +100,7 @@ async def test_a_login_follows_its_role_and_ends_with_its_user(tmp_path, monkeyp
         assert "too many logins" in await log_in(password="a new guess", status=401)
 
 
+@pytest.mark.full
 async def test_why_names_the_stop_at_which_each_way_ends(tmp_path):
     async with console_of(tmp_path) as console:
         connect = console.cluster.connect
@@ -164,6 +165,7 @@ async def test_why_tells_a_permission_and_does_not_confuse_two_runs_of_a_publish
         assert (await way(console, "office", 2)).startswith("consumed waiting")
 
 
+@pytest.mark.full
 async def test_results_of_conditions_count_only_for_filters_that_name_them(tmp_path):
     async with console_of(tmp_path) as console, console.cluster.connect("lab", durable=True) as lab:
         await lab.define("high", "n > 0 then when n > 5 per all")
@@ -191,6 +193,7 @@ async def test_why_does_not_claim_to_know_what_a_durable_session_has_settled(tmp
         assert "most likely consumed" in said
 
 
+@pytest.mark.full
 async def test_searching_further_back_finds_each_publication_once(tmp_path, monkeypatch):
     monkeypatch.setattr(publications, "PAGE_ROWS", 7)
     for part in range(6):
@@ -318,6 +321,7 @@ async def test_a_question_that_nobody_waits_for_ends_with_the_server(tmp_path, m
     assert [one.cancelled() for one in tasks] == [True]
 
 
+@pytest.mark.full
 async def test_an_operator_whose_name_has_a_slash_can_listen(tmp_path):
     users = {"city/ana": {"role": "operator", "secrets": [str(stored_secret("ana"))]}}
     write_users(tmp_path / "users.yaml", yaml.safe_dump({"roles": {"operator": {"receive": "all"}}, "users": users}))

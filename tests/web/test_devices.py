@@ -126,6 +126,7 @@ async def test_bounds_are_kept_and_shown(tmp_path, monkeypatch):
         assert device["message"]["bytes"] == 9000
 
 
+@pytest.mark.full
 async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):
     own = {"receive": 'customer == "{user}"'}
     set_users(tmp_path, {"recent": own | {"past": "1h"}, "live": own}, bolt={"role": "recent"}, portal={"role": "live"})

@@ -95,6 +95,7 @@ async def test_states_and_tracks_are_served_as_json_and_csv(tmp_path):
             assert (await http.get(f"/{path}")).status == 400
 
 
+@pytest.mark.full
 async def test_a_customer_gets_only_its_own_tracks_states_and_crossings(tmp_path):
     async with fleet_of(tmp_path, STORED, quantities=["temp", "door"], login="required") as fleet:
         await fleet.boss.publish_many([truck("bolt-2", 9, door=True), truck("acme-1", 9, door=True)])

@@ -128,6 +128,7 @@ async def test_a_page_without_a_login_refuses_one(tmp_path):
         assert (await http.post("/login", json={"user": "acme", "password": "emca"})).status == 403
 
 
+@pytest.mark.full
 async def test_a_session_and_its_socket_end_with_the_users_rights(tmp_path, monkeypatch):
     async with fleet_of(tmp_path) as fleet:
         for change in ({"disabled": True}, {"secrets": [str(stored_secret("other"))]}, None):

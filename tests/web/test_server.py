@@ -111,6 +111,7 @@ async def test_every_file_is_served_and_nothing_else_and_only_the_map_may_be_emb
         assert console.headers["Content-Security-Policy"].endswith("frame-ancestors 'none'")
 
 
+@pytest.mark.full
 async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_path):
     good = '{"ask": 1, "quantity": "no2"}'
     async with server(tmp_path) as (site, _, http), await asking(http) as bystander:
@@ -137,6 +138,7 @@ async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_
         assert (await frame_with(bystander, "new"))["new"] == [["a", None, None, 5, 3600, 1e308, None, None, []]]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("proxies", [[], ["127.0.0.0/8"]])
 async def test_the_forwarded_address_counts_only_behind_a_named_proxy(tmp_path, proxies):
     async with (

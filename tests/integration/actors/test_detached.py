@@ -78,6 +78,7 @@ async def coordinator(config, folder):
             await cluster.close()
 
 
+@pytest.mark.full
 @conversation
 async def test_commands_follow_the_coordinator_and_work_without_the_store(machines, tmp_path, monkeypatch):
     one, other = machines
@@ -101,6 +102,7 @@ async def test_commands_follow_the_coordinator_and_work_without_the_store(machin
     assert read_run_file(other.config).secret not in repr(read_run_file(other.config))
 
 
+@pytest.mark.full
 @conversation
 async def test_the_coordinator_applies_stored_users_without_any_command(machines, tmp_path):
     one, other = machines
@@ -126,6 +128,7 @@ async def test_an_older_revision_of_the_users_never_replaces_a_newer_one():
     assert older["version"] == newer["version"] == 1
 
 
+@pytest.mark.full
 @conversation
 async def test_up_attaches_and_names_the_changed_keys_and_stop_ends_the_cluster(machines, tmp_path):
     one, other = machines
@@ -194,6 +197,7 @@ async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch)
     assert not await run_record.has_coordinator(store, 60)  # the cluster has stopped
 
 
+@pytest.mark.full
 @conversation
 async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(machines, tmp_path, monkeypatch):
     monkeypatch.setattr("actors.sinks.supervisor.START_S", 0.05)

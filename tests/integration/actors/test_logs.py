@@ -155,6 +155,7 @@ async def test_events_say_why_a_client_has_gone(tmp_path):
         broken.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("queued_max", [1000, 2])
 async def test_every_event_of_a_storm_is_delivered_in_order_or_counted(tmp_path, monkeypatch, queued_max):
     monkeypatch.setattr(client_events, "QUEUED_MAX", queued_max)

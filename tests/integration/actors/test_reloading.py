@@ -104,6 +104,7 @@ async def test_conditions_change_live_and_unchanged_ones_keep_their_state(path):
         assert result["condition"] == "new"  # the alarm of `kept` is still on
 
 
+@pytest.mark.full
 @conversation
 async def test_an_invalid_file_changes_nothing(path):
     async with serving(path, conditions={"warm": WARM}) as broker:

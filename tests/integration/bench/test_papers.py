@@ -45,6 +45,7 @@ def test_every_algorithm_finds_what_the_index_finds(capsys, command, rows):
     assert all(row["matches"] > 0 for row in found)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["quadtree", "selection --walkers 30 --hours 1", slow("selection")])
 def test_a_scenario_passes_its_checks(command):
     assert papers.main([*command.split(), "--json"]) == 0

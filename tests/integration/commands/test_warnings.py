@@ -65,6 +65,7 @@ def test_config_check_and_check_warn_and_succeed(tmp_path, monkeypatch):
     assert (done.exit_code, done.stderr.count("warning: ")) == (0, 2)
 
 
+@pytest.mark.full
 @conversation
 async def test_condition_define_warns_and_defines(tmp_path):
     async with edge_broker(tmp_path):
@@ -99,6 +100,7 @@ def test_a_client_command_finds_a_cluster_that_is_still_starting(monkeypatch):
     assert "`kittiwake up` starts one" in _unreachable_hint()
 
 
+@pytest.mark.full
 @conversation
 async def test_both_sides_name_a_wrong_port(tmp_path, caplog):
     caplog.set_level(logging.INFO)

@@ -58,6 +58,7 @@ def test_an_option_that_cannot_apply_is_refused(option, message):
     assert message in result.output
 
 
+@pytest.mark.full
 @conversation
 async def test_the_status_is_unhealthy_only_while_waiting_readings_make_no_progress(tmp_path, monkeypatch):
     monkeypatch.setattr(health, "STALL_S", 0.1)

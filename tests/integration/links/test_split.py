@@ -30,6 +30,7 @@ async def replayed(link, count):
     await until(lambda: len(seen) >= count)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("city_splits", [True, False])
 @conversation
 async def test_roles_and_privacy_rules_apply_to_each_reading_and_a_replay_repeats_none(tmp_path, city_splits):

@@ -122,6 +122,7 @@ def test_a_target_goes_the_way_of_an_operators_and_its_end_is_heard(desk: Desk) 
     assert found["observed"][MATCHER] == 4
 
 
+@pytest.mark.full
 def test_partitions_become_copies_in_one_operation(desk: Desk) -> None:
     desk.control.ask("scale", matchers=2, matcher_copies=1)
     desk.control.settle()
@@ -264,6 +265,7 @@ def test_explain_says_that_the_model_rests_on_the_prior_until_it_has_observed(tm
     desk.autoscaling.close()
 
 
+@pytest.mark.full
 def test_an_autoscaler_that_fails_is_begun_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -165,6 +165,7 @@ def test_what_cannot_be_scheduled_is_refused() -> None:
             PolicyForecast(ForecastPolicy(), timezone=name)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("step_s", [1.0, 5.0])
 def test_noise_is_no_trend_however_few_points_there_are(step_s: float) -> None:
     """Run 20,000 trials with twenty or five points. With five, the estimated error can be small by chance."""

@@ -150,6 +150,7 @@ def test_copies_share_the_publications_and_repeat_the_subscriptions() -> None:
     assert history.processed("matcher") == 210
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_is_asked_for_keeps_every_limit_on_processes(seed: int) -> None:
     source = random.Random(seed)

@@ -137,6 +137,7 @@ def test_busy_cores_request_no_node_for_growth_that_the_policy_would_not_make(li
     assert cloud.of(Demand) == [Demand(1)]
 
 
+@pytest.mark.full
 def test_with_a_store_any_one_node_can_be_lost():
     cloud = Cloud(reserve=True).run(200)
     assert (len(cloud.nodes), cloud.of(Release)) == (2, [])
@@ -166,6 +167,7 @@ def test_no_node_is_released_if_fewer_nodes_would_need_more_spares_than_fit():
     assert "9 are needed (5 running + 3 spare + 1 to grow)" in cloud.explained()
 
 
+@pytest.mark.full
 def test_a_node_that_ray_never_adds_is_reported_and_stays_requested():
     cloud = Cloud(most=1).run(RAY_TIMEOUT_S + 10, load=2)
     assert "overdue: Ray has added no node for" in cloud.explained()
@@ -173,6 +175,7 @@ def test_a_node_that_ray_never_adds_is_reported_and_stays_requested():
     assert cloud.run(5, load=0.4).demand == Demand(1), "the request ends with the load"
 
 
+@pytest.mark.full
 def test_a_node_that_ray_never_removes_returns_to_service_and_is_not_drained_again():
     cloud = Cloud(nodes=2, fewest=2).run(RAY_TIMEOUT_S + 5 * WINDOW_S)
     assert (cloud.of(Release), cloud.of(Reclaim)) == ([Release("n1")], [Reclaim("n1")])

@@ -113,6 +113,7 @@ def test_a_clock_that_is_set_for_good_is_followed_after_a_while(tmp_path: Path, 
     assert {0, 1990, 9990 + off_s} <= set(found)
 
 
+@pytest.mark.full
 def test_a_folder_keeps_the_newest_within_its_bound(tmp_path: Path) -> None:
     source = random.Random(1)
     recorder = Recorder(tmp_path, rotate_s=5, bytes_max=60_000)

@@ -132,6 +132,7 @@ def test_a_source_that_breaks_has_published_what_it_gave() -> None:
         assert server.broker.link.upto == 1000
 
 
+@pytest.mark.full
 def test_a_small_window_slows_the_caller_down() -> None:
     with serving(Behaviour(window=3)) as server, connect_sync(server.url) as client:
         assert client.publish_many([{"n": n} for n in range(9000)], ack="none") == 9000
@@ -218,6 +219,7 @@ with connect_sync(sys.argv[1]) as client:
 """
 
 
+@pytest.mark.full
 def test_a_forked_process_gets_an_error_and_leaves_the_parent_connected():
     with serving() as server:
         done = subprocess.run([sys.executable, "-c", FORKS, server.url], capture_output=True, text=True, check=True)

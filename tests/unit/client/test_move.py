@@ -64,6 +64,7 @@ async def publish(client: Client, made: list[dict[str, Any]], stop: asyncio.Even
         await asyncio.sleep(0)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_everything_comes_once_and_in_order_while_connection_points_leave(seed: int) -> None:
     asyncio.run(connection_points_leave(seed))

@@ -161,6 +161,7 @@ def test_a_stream_of_a_durable_session_comes_again_when_it_is_read() -> None:
     run(main())
 
 
+@pytest.mark.full
 def test_what_is_valid_and_nobody_reads_is_not_lost(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         config = small(queue_messages=200)
@@ -183,6 +184,7 @@ def test_what_is_valid_and_nobody_reads_is_not_lost(caplog: pytest.LogCaptureFix
     assert "64 wait on the cluster's disk once its retained publications have arrived" in told
 
 
+@pytest.mark.full
 def test_it_moves_with_its_session(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with LocalCluster(connection_points=2) as cluster, cluster.connect("roof") as roof:

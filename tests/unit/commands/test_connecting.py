@@ -54,6 +54,7 @@ def test_a_slow_connection_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     assert said == ["kittiwake: trying to reach kittiwake://broker:7400"]
 
 
+@pytest.mark.full
 def test_a_refused_connection_is_told_in_the_systems_words() -> None:
     with socket.socket() as bound:  # nobody listens there
         bound.bind(("127.0.0.1", 0))
@@ -92,6 +93,7 @@ def test_commands_log_in_with_user_and_password(broker: FakeBroker, monkeypatch:
     ]
 
 
+@pytest.mark.full
 def test_without_a_terminal_the_password_is_in_the_environment() -> None:
     """A process in a new session has no controlling terminal, whatever its stdin is."""
     command = [sys.executable, "-m", "actors.cli", "pub", "{}", "--user", "roof", "--url", "127.0.0.1:1"]

@@ -193,6 +193,7 @@ def test_the_limit_of_a_source() -> None:
         Source("/absent").open()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("interests", [CITY, MADRID])
 def test_filters_of_the_demo_match_some_and_not_all(interests: tuple[DemoSubscriber, ...]) -> None:
     assert len({interest.name for interest in interests}) == 6

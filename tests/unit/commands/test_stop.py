@@ -107,6 +107,7 @@ def test_of_several_one_has_to_be_named(start: Start) -> None:
     assert stop("lab", "--config", "lab").exit_code == 2
 
 
+@pytest.mark.full
 def test_what_is_ending_is_not_signalled_again(start: Start) -> None:
     config, process = start("lab", KILLED)
     run = msgspec.structs.replace(read_run_file(config), ending=True)

@@ -49,6 +49,7 @@ def test_clients_accept_the_server_by_each_of_its_names(tmp_path: Path) -> None:
             handshake(folder, host, trusts=trusts)
 
 
+@pytest.mark.full
 def test_a_device_with_only_rsa_ciphers_needs_the_option_rsa(tmp_path: Path) -> None:
     for folder, options in (("curves", ()), ("rsa", ("--rsa",))):
         assert kittiwake("tls", "new", "broker", "--directory", str(tmp_path / folder), *options).exit_code == 0

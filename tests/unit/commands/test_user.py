@@ -170,6 +170,7 @@ def test_a_terminal_is_asked_before_clients_are_disconnected(cluster, path, flag
     assert (result.exit_code, path.exists(), "Go on?" in result.stderr) == (code, code == 0, not flags)
 
 
+@pytest.mark.full
 def test_commands_at_the_same_time_lose_nothing(path: Path) -> None:
     user("add", "anna", "--role", "operator")
 

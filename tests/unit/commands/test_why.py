@@ -97,6 +97,7 @@ def test_a_filter_needs_no_cluster(admin: FakeAdmin) -> None:
     assert admin.asked == []
 
 
+@pytest.mark.full
 def test_a_filter_needs_nothing_of_the_broker() -> None:
     code = (
         "import sys\n"

@@ -226,6 +226,7 @@ async def test_a_drain_ends_with_the_same_sizes_whatever_fails(monkeypatch, faul
         assert site.status()["matcher_grid"] == {"partitions": 2, "copies": 2}
 
 
+@pytest.mark.full
 @conversation
 async def test_a_drained_machine_takes_slices_that_fit_nowhere_else_and_is_drained_again(monkeypatch):
     async with Site(monkeypatch, "ab") as site, site.load():
@@ -273,6 +274,7 @@ async def test_other_requests_that_are_refused(monkeypatch):
             await site.admin.drain("ip-a")
 
 
+@pytest.mark.full
 @conversation
 async def test_a_scale_request_during_a_drain_sets_the_sizes_and_abort_undoes_the_drain(monkeypatch):
     async with Site(monkeypatch) as site:
@@ -352,6 +354,7 @@ async def test_the_shell_reports_processes_and_hands_over_only_for_a_drain(monke
         task.cancel()
 
 
+@pytest.mark.full
 @conversation
 async def test_the_autoscaler_drains_a_spare_machine_and_keeps_two_for_the_loss_of_one(monkeypatch):
     async with Site(monkeypatch, capacity=15) as site, site.load():

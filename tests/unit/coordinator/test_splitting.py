@@ -165,6 +165,7 @@ def test_where_added_slices_start(placement, expected):
     assert groups(control) == expected
 
 
+@pytest.mark.full
 def test_a_merge_needs_one_slice_per_layer_and_follows_a_replaced_connection_point():
     control = cluster()
     control.ask("scale", matchers=2, replace=[list(CP)])

@@ -102,6 +102,7 @@ def test_messages_tokens_and_outcomes_are_those_of_the_plain_loop(monkeypatch, l
         assert outcome(deliveries, *batch, shared=shared) == outcome(plain_deliveries, *batch, shared=shared)
 
 
+@pytest.mark.full
 def test_large_batches_whose_sort_key_exceeds_a_word():
     rng = random.Random(2)
     for _ in range(12):

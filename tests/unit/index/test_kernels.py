@@ -149,11 +149,13 @@ def test_macos_has_its_code() -> None:
     assert all(b"_" + name.encode() in code for name in kernels._ARGUMENTS)
 
 
+@pytest.mark.full
 def test_the_file_is_made_from_these_sources() -> None:
     made = binding.parse_bitcode(kernels.BITCODE.read_bytes()).source_file
     assert made == generate.digest(), f"the compiled code has changed, make it anew:\n    {generate.COMMAND}"
 
 
+@pytest.mark.full
 def test_the_digest_follows_the_code_and_not_its_comments() -> None:
     def changed(old: str, new: str) -> bool:
         assert old in source

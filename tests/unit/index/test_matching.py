@@ -328,6 +328,7 @@ def random_form(rng: random.Random, number: int) -> NormalForm:
     return ((Interval(f"x{number % 20}", low, low + 0.1, False, False),), (Kinds("b", 1),))
 
 
+@pytest.mark.full
 def test_memory_returns_after_removals() -> None:
     rng = random.Random(8)
     index = Index()
@@ -353,6 +354,7 @@ def test_memory_returns_after_removals() -> None:
     assert index.memory_bytes() < 1.2 * full
 
 
+@pytest.mark.full
 def test_no_call_does_much_maintenance() -> None:
     """A unit of work takes at most a few nanoseconds, so 30,000 units in one call take well under a millisecond."""
     rng = random.Random(9)

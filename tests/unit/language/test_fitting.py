@@ -76,6 +76,7 @@ def test_few_of_many_names_are_compared_letter_by_letter() -> None:
     assert ratio.call_count <= 2 * COMPARED
 
 
+@pytest.mark.full
 def test_what_matches_always_fits() -> None:
     rng = random.Random(18)
     matched = 0

@@ -31,6 +31,7 @@ def slow_like(pattern: str, text: str) -> bool:
     return match(0, 0)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_like_equals_its_definition(seed: int) -> None:
     rng = random.Random(seed)

@@ -90,6 +90,7 @@ async def test_subscriptions_rules_permissions_and_contexts_agree():
         assert [(await anext(rule)).what for _ in range(3)] == ["entered", "left", "entered"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("crashed", ["matcher", "connection_point"])
 @conversation
 async def test_polygons_outlast_scaling_and_a_crash(crashed):

@@ -38,6 +38,7 @@ from cluster.wire.columns import U64
 from tests.unit.coordinator.support import serving
 
 
+@pytest.mark.full
 def test_shares_are_seen_as_they_are_within_the_sample_s_error() -> None:
     rng = random.Random(7)
     busiest = Busiest()

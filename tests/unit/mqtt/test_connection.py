@@ -282,6 +282,7 @@ def test_content_comes_back_whole(string_bytes: int) -> None:
         assert take_content({"\0content": wrong}) is None or wrong == "0B*"
 
 
+@pytest.mark.full
 def test_mqtt_and_sdk_get_equal_sets_while_matchers_scale() -> None:
     async def body(cluster: LocalCluster, one: int, other: int) -> None:
         device = await Device().connect(one, "device")

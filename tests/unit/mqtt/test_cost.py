@@ -19,6 +19,7 @@ def test_calls_per_reading_in_a_batch_of_devices():
     assert len(fleet.got(0)) == 1300
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("has_unsubscribed", [False, True])
 def test_calls_per_subscriber_of_one_message(has_unsubscribed):
     fleet = Fleet(200)

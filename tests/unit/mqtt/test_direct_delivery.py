@@ -27,6 +27,7 @@ from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
 
 
+@pytest.mark.full
 def test_order_and_credit_hold_while_a_subscriber_changes_between_direct_and_queued_delivery():
     rng, fleet = random.Random(1), Fleet(1, Flow(flight_bytes=70_000))
     fleet.send({0: SubscribePacket(2, (TopicRequest("#", 1),))})

@@ -47,6 +47,7 @@ def tracked(site):
     return {table: {name for name, _ in keys} for table, keys in tables.items()}
 
 
+@pytest.mark.full
 def test_only_connected_devices_stay_in_the_tables():
     site = Site(output=OUTPUT)
     watcher = site.device("watcher", "air/#", **PERSISTENT)
@@ -110,6 +111,7 @@ def test_a_qos_2_message_that_is_repeated_much_later_arrives_once():
     assert watcher.messages() == [("air/1", "once")]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("login", [{}, PERSISTENT], ids=["clean", "persistent"])
 def test_a_will_that_is_resent_after_a_long_wait_arrives_once(login):
     site = Site(output=OUTPUT)

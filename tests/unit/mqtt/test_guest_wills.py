@@ -43,6 +43,7 @@ def connected(source, user="ana"):
     return world, watcher, device
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("source", ["tokens", "hook"])
 @pytest.mark.parametrize("event", ["crashes", "leaves"])
 def test_the_will_of_a_guest_outlives_its_connection_point(source, event):

@@ -62,6 +62,7 @@ def test_the_fast_codecs_change_nothing_that_clients_get(seed, monkeypatch):
     assert fast == all_received(seed)
 
 
+@pytest.mark.full
 def test_flat_payloads_are_read_like_any_other(monkeypatch):
     rng = random.Random(1)
     names = ["a", "b", "c", "d", "", "topic", "ñ" * 64, "ñ" * 129, "\\u0000content", "\0"]

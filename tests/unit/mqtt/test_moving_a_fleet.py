@@ -25,6 +25,7 @@ def move_all(site):
     return {one.client_id: {name for (name, _), _ in one.durable.marks.items()} for one in moved}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_session_takes_only_the_watermarks_of_its_own_publishers(restarts):
     site, reports = Site(), []

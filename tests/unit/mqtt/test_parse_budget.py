@@ -45,6 +45,7 @@ def long_requests(count, ending=""):
     return tuple(TopicRequest(f"t/{number}?{LONG}{ending}", 1) for number in range(count))
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("text", "reasons", "read_most"),
     [("t/{}", (0,) * 499 + (0x97,) * 2501, 800), ("t/{}?x >", (0x8F,) * 3000, 3001), ("t", (0,) * 3000, 3001)],
@@ -65,6 +66,7 @@ def test_a_long_subscribe_is_read_in_portions(text, reasons, read_most, reads):
     assert len(fleet.got(1)) == 1
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(("ending", "reason"), [("", 1), (" or =", 0x8F)], ids=["right", "wrong"])
 @pytest.mark.parametrize("per_packet", [1, 100])
 def test_long_filters_are_read_two_at_a_time_and_within_the_budget(ending, reason, per_packet, reads):

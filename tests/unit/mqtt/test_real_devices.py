@@ -101,6 +101,7 @@ def test_a_packet_of_the_announced_size_is_delivered_and_retained(kind, session)
         assert one.came[-1].payload == payload
 
 
+@pytest.mark.full
 def test_a_slow_link_may_take_minutes_for_a_packet_and_stall_in_it():
     site = Site()
     reader, modem = site.device("reader", "t"), site.device("modem", version=4, keep_alive=60)

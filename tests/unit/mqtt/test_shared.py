@@ -36,6 +36,7 @@ async def shares(port, devices, count=100, **login):
     return found
 
 
+@pytest.mark.full
 def test_each_group_gets_each_message_once():
     async def body(cluster, one, other):
         devices = [
@@ -176,6 +177,7 @@ def test_the_result_of_a_condition_goes_to_a_member_that_may_receive_it(granted)
     in_cluster(body, users={"roles": roles, "users": users})
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("receive", ["all", "topic != 'secret'"])
 @pytest.mark.parametrize("session", ["clean", "kept", "stored without a name"])
 def test_a_member_follows_its_user_to_another_role(session, receive, monkeypatch):

@@ -20,6 +20,7 @@ from tests.unit.mqtt.kept_sessions_support import HOUR
 from tests.unit.mqtt.slowed_support import expected, limited, readings
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("qos", [0, 1])
 @pytest.mark.parametrize(
     "limits", [Limits(publications_per_s=1), Limits(publications_per_s=10), Limits(bytes_per_s=99)]
@@ -41,6 +42,7 @@ def test_a_will_is_published_while_the_user_has_no_credit():
     assert watcher.messages() == expected(1) + WILL
 
 
+@pytest.mark.full
 def test_a_packet_may_stay_incomplete_while_the_socket_is_not_read():
     world, watcher, lamp = limited(Limits(publications_per_s=10))
     data = b"".join(encode(packet, 5) for packet in readings(300))

@@ -64,6 +64,7 @@ def test_the_will_of_a_replaced_connection_comes_before_what_the_new_one_publish
     assert Scripted(world, "late", 0, "lamp/#").messages() == [("lamp/state", "online")]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("delay_s", [0, 5])
 @pytest.mark.parametrize("event", ["crashes", "leaves"])
 def test_a_will_outlives_its_connection_point(world, event, delay_s):
@@ -92,6 +93,7 @@ def test_a_session_that_expires_before_its_connection_point_is_back_in_the_view(
     assert watcher.messages() == WILL
 
 
+@pytest.mark.full
 def test_the_longest_keep_alive(world):
     clients = [Scripted(world, f"c{asked}", keep_alive=asked) for asked in (0, 60, 600)]
     assert [client.came[0].properties.server_keep_alive for client in clients] == [60, None, 60]
@@ -125,6 +127,7 @@ def test_the_figures_are_those_of_the_whole_cluster(world):
     assert everything.messages() == [("air/1", "1")]
 
 
+@pytest.mark.full
 def test_each_of_very_many_subscriptions_to_the_figures_has_its_turn():
     world = MqttWorld(0, [], MqttSettings(sys_interval_s=1))
     world.wait(1)
@@ -135,6 +138,7 @@ def test_each_of_very_many_subscriptions_to_the_figures_has_its_turn():
         assert len(dict(monitor.messages())) == len(topics)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("payload", [b"old", b""])
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_repeated_retained_message_leaves_a_newer_one_alone(world, payload, crashes):

@@ -46,6 +46,7 @@ def crash_after_compaction(disk: LocalDisk) -> None:
     assert plain_rows(disk) == 2 * MERGE_COUNT
 
 
+@pytest.mark.full
 def test_a_finishing_writer_keeps_its_slot_alive_between_requests(disk: LocalDisk) -> None:
     writer, beats = SlotWriter(disk, disk, 1, Claim("run", 1)), []
     writer.tidying.step(time.time())
@@ -79,6 +80,7 @@ def test_an_exit_point_deletes_replaced_segments_before_it_ends(
     assert (plain_rows(disk), failures, verify(disk).findings) == (MERGE_COUNT, [], [])
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("then", ["stop", "restart", "restart without the slot"])
 def test_what_a_crash_leaves_is_deleted(disk: LocalDisk, tmp_path: Path, then: str) -> None:
     crash_after_compaction(disk)

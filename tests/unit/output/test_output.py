@@ -137,6 +137,7 @@ def test_a_folder_without_a_log_is_told(tmp_path: Path) -> None:
         open_log(tmp_path)
 
 
+@pytest.mark.full
 def test_writing_does_not_load_pandas() -> None:
     """Importing pandas would block the exit point for a second or more."""
     import subprocess
@@ -241,6 +242,7 @@ def test_what_is_not_there_is_an_error_of_one_line(tmp_path: Path) -> None:
         assert words in result.output + str(result.stderr if result.stderr_bytes else "")
 
 
+@pytest.mark.full
 def test_tail_selects_by_filter_and_time(tmp_path):
     rows = [row(number) for number in range(60)]
     rows[58] = row(58, {"n": 58, "condition": "warm"})._replace(publisher="condition/warm")

@@ -101,6 +101,7 @@ def test_each_publishers_matching_rows_come_once_and_in_order(tmp_path, monkeypa
     assert by_publisher(found) == by_publisher(wanted)
 
 
+@pytest.mark.full
 def test_compaction_during_a_scan_changes_nothing(tmp_path):
     output = Output(tmp_path)
     reader, found = PastReader(output.disk), []
@@ -128,6 +129,7 @@ def test_retention_that_overtakes_a_scan_is_reported(tmp_path):
     assert not reader.read(output.request(since_us=latest_us + 1)).gone_us
 
 
+@pytest.mark.full
 def test_a_damaged_segment_and_dropped_rows_are_reported(tmp_path):
     output = Output(tmp_path)
     segment = next(iter(output.logs[0].manifest.segments.values()))
@@ -182,6 +184,7 @@ def test_row_groups_with_different_and_very_many_names_are_read(tmp_path, monkey
     assert [row[4] for _, rows in found for row in rows] == written[2000:]
 
 
+@pytest.mark.full
 def test_finished_replaced_and_evicted_scans_are_freed_without_a_garbage_collection(tmp_path, monkeypatch):
     monkeypatch.setattr(past, "SCANS_KEPT", 1)
     output = Output(tmp_path, epochs=(1,))

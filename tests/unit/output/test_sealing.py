@@ -46,6 +46,7 @@ def clients_of(rng: random.Random, most: int) -> dict[int, list[int]]:
     return {client: rng.sample(range(10_000), rng.randint(1, most)) for client in chosen}
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("most", [1, FEW // 2, FEW, 4 * FEW])
 def test_what_matched_is_listed_ascending_however_much_it_is(most: int) -> None:
     rng = random.Random(most)

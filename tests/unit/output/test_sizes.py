@@ -86,6 +86,7 @@ def one_file(disk: LocalDisk) -> Segment:
     return segment
 
 
+@pytest.mark.full
 def test_segments_are_merged_up_to_what_they_take_in_memory(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     written(disk, 30, 20)
@@ -99,6 +100,7 @@ def test_segments_are_merged_up_to_what_they_take_in_memory(tmp_path: Path) -> N
     assert verify(disk).findings == []
 
 
+@pytest.mark.full
 def test_segments_are_merged_up_to_a_number_of_rows(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     written(disk, 30, 20)
@@ -108,6 +110,7 @@ def test_segments_are_merged_up_to_a_number_of_rows(tmp_path: Path) -> None:
     assert numbers_in(log) == list(range(600))
 
 
+@pytest.mark.full
 def test_a_segment_that_was_merged_too_large_is_counted_and_split(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -304,6 +307,7 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
     assert len(log_on(disk).segments()) == 1, "who takes over tries again"
 
 
+@pytest.mark.full
 def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -407,6 +411,7 @@ def test_merging_does_not_keep_rows_far_beyond_the_retention_age(tmp_path: Path)
     assert 100 <= NOW_S - log_on(disk).segments()[0].time_first_us / 1e6 <= 150
 
 
+@pytest.mark.full
 def test_giving_memory_back_leaves_no_reference_cycles():
     with cyclic_garbage() as garbage:
         give_memory_back()

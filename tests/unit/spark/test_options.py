@@ -104,6 +104,7 @@ def fake_java(folder: Path, listed: str) -> Path:
     return folder
 
 
+@pytest.mark.full
 def test_the_first_java_that_fits(tmp_path: Path) -> None:
     old = fake_java(tmp_path / "old", "java.base@11.0.2")
     new = fake_java(tmp_path / "new", "java.base@21.0.1\njava.xml@21.0.1")

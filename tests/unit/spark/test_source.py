@@ -87,6 +87,7 @@ def test_columns(log: Path) -> None:
         source(log).reader(wrong)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "text",
     [
@@ -184,6 +185,7 @@ def at(path: Path, offsets: dict[str, int]) -> dict[str, Any]:
     return {**offsets, "log": log_id}
 
 
+@pytest.mark.full
 def test_a_stream_reads_each_row_once(log: Path) -> None:
     reader = stream(log, maxOffsetsPerTrigger="37")
     limit = reader.getDefaultReadLimit()

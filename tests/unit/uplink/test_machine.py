@@ -39,6 +39,7 @@ def test_a_full_outbox_drops_unwanted_readings_first_and_then_the_oldest():
     assert site.numbers == list(range(100 - status.waiting, 100))
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("cause", ["limit", "space", "read-only"])
 def test_publishers_wait_while_the_outbox_takes_nothing(cause):
     flow = {"stall_ms": 1500, "publish_window": 8, "receive_window": 8, "queue_messages": 8}
@@ -115,6 +116,7 @@ def restarted_upstream(**outbox):
     return site
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("fault", ["none", "cut", "restart"])
 def test_the_backlog_waits_for_a_subscriber_that_reconnects_after_the_uplink(fault):
     site = restarted_upstream()

@@ -79,6 +79,7 @@ def test_mosquitto_hashes_with_many_iterations_leave_the_event_loop_or_are_refus
             parse_secret(text)
 
 
+@pytest.mark.full
 def test_user_add_takes_odd_names_and_each_owns_its_client_ids(path: Path) -> None:  # noqa: F811
     secrets = {name: user("add", name, "--role", "operator").stdout.strip() for name in [*ODD_NAMES, "hub.example"]}
     gate = Gate(b"key")

@@ -179,6 +179,7 @@ def test_a_few_aliases_do_not_become_billions_of_values(tmp_path: Path) -> None:
         read_users(written(tmp_path, bomb))
 
 
+@pytest.mark.full
 def test_ten_thousand_users_fit(tmp_path: Path) -> None:
     users = "".join(f"  s{number}: {{role: o, secrets: ['{SHA}']}}\n" for number in range(10_000))
     document = read_users(written(tmp_path, OPERATOR + "users:\n" + users))

@@ -111,6 +111,7 @@ async def test_valid_publications_are_given_as_the_permission_says() -> None:
             assert await take(await client.subscribe("n > 0", initial="valid"), 1) == [2]
 
 
+@pytest.mark.full
 @simulated
 async def test_what_waits_for_a_user_that_is_away_is_tested_when_it_is_sent() -> None:
     async with LocalCluster(users=users(WIDE)) as local, operator(local) as publisher:
@@ -130,6 +131,7 @@ async def test_what_waits_for_a_user_that_is_away_is_tested_when_it_is_sent() ->
             assert await take(subscription, 1) == [2000], "nothing from before it was allowed"
 
 
+@pytest.mark.full
 @simulated
 async def test_a_permission_holds_over_everything_that_happens_to_a_session() -> None:
     async with (

@@ -46,6 +46,7 @@ def test_five_exit_points_share_evenly() -> None:
     assert max(counts.values()) < 1100
 
 
+@pytest.mark.full
 def test_the_choice_is_the_same_in_every_process() -> None:
     names = [f"publisher-{number}" for number in range(40)]
     program = (

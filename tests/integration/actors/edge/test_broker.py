@@ -45,6 +45,7 @@ async def test_durable_sessions_and_retained_readings_survive_a_restart(tmp_path
             assert (await anext(await late.subscribe("exists n", initial="valid"))).attributes["n"] == 1
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("layer", ["connection_point", "access_point", "matcher", "exit_point"])
 @conversation
 async def test_a_slice_that_raises_is_replaced(tmp_path, layer):

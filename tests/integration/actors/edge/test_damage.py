@@ -46,6 +46,7 @@ async def test_an_edge_without_an_upstream_is_unhealthy_until_the_damaged_file_i
         assert not home.coordinator.faults()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(tmp_path):
     async with edge_broker(tmp_path / "city") as city, connect(city.url) as app:

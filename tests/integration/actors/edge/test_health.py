@@ -42,6 +42,7 @@ def texts(broker):
     return [one.text for one in broker.coordinator.faults()]
 
 
+@pytest.mark.full
 @conversation
 async def test_publishers_wait_for_a_new_or_changed_sink_but_not_for_its_destination(tmp_path):
     async with Receiver(lambda _: 503) as hook:

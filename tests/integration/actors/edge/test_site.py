@@ -69,6 +69,7 @@ async def test_an_outage_is_healthy_until_max_cut(tmp_path, unreachable):
         assert [(await ask(path, "status", "--max-cut", limit)).exit_code for limit in ("1h", "0")] == [0, 1]
 
 
+@pytest.mark.full
 @conversation
 async def test_nothing_leaves_before_valid_rules_and_a_broken_edit_keeps_them(tmp_path):
     lines = []
@@ -139,6 +140,7 @@ async def test_a_report_lacks_the_readings_with_a_nested_or_skipped_private_valu
             assert (await anext(reports)).attributes["peak"] == 21
 
 
+@pytest.mark.full
 @conversation
 async def test_a_queued_result_stays_if_never_has_become_stricter(tmp_path, unreachable):
     conditions = {"hot": "exists t then when t > 30 per room"}

@@ -212,6 +212,7 @@ async def test_a_failed_tls_handshake_is_reported_with_the_clients_address(tmp_p
         assert events == [HandshakeFailed(CLIENT, "the client does not speak TLS")]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("send_proxy", ["send-proxy", "send-proxy-v2"])
 @conversation
 async def test_haproxy_reports_the_address_of_a_websocket_client_with_tls(send_proxy, tmp_path):
@@ -227,6 +228,7 @@ async def test_haproxy_reports_the_address_of_a_websocket_client_with_tls(send_p
         assert cluster.gauge(CONNECTION_POINT, "refused") == 0
 
 
+@pytest.mark.full
 @conversation
 async def test_clients_behind_haproxy_lose_nothing_when_connection_points_leave_and_die(tmp_path):
     sdk, mqtt = unused_ports(2)

@@ -197,6 +197,7 @@ def test_sdk_clients_are_pinged_often_only_if_another_machine_can_serve_them(sha
     assert config_from({"client_port": {"shared": shared}, "ray": {"address": ray}}).client_ping_ms == ping_ms
 
 
+@pytest.mark.full
 @conversation
 async def test_a_forwarded_client_keeps_its_session_its_permission_and_its_address():
     login = {"client_id": "ann/lab", "user": "ann", "password": SECRET}
@@ -315,6 +316,7 @@ async def test_a_connection_point_that_is_cut_off_takes_no_clients_until_it_is_b
         assert await ask_ready(ports.ready_port) == (200, "ready")
 
 
+@pytest.mark.full
 @conversation
 async def test_a_forwarded_client_is_pinged_often_but_may_be_silent_for_long():
     timing = Timing(role_lost_ms=60_000, client_ping_ms=20)

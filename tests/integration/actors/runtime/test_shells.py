@@ -323,6 +323,7 @@ async def test_roles_that_die_under_traffic_are_brought_back_and_nothing_is_lost
         )
 
 
+@pytest.mark.full
 @conversation
 async def test_what_cannot_be_started_ends_the_operation_and_nothing_else() -> None:
     async with sockets() as cluster, connect(cluster.doors[0], client_id="lab") as client:

@@ -62,6 +62,7 @@ def move(tmp_path, store_url):
     return Move(tmp_path, store_url)
 
 
+@pytest.mark.full
 def test_an_import_copies_every_slot_once(move, monkeypatch):
     monkeypatch.setattr(session_import, "BATCH_BYTES", 2000)
     move.check_start()
@@ -84,6 +85,7 @@ def test_up_does_not_start_empty_beside_sqlite_data(move, detached):
     assert move.run().exit_code == 0, "the refused start has left the store empty"
 
 
+@pytest.mark.full
 def test_an_interrupted_import_blocks_the_start_and_can_be_repeated(move, monkeypatch):
     def unavailable(*_):
         raise StoreUnavailable("gone")

@@ -129,6 +129,7 @@ async def delivers(process):
         return (await anext(subscription)).attributes == {"n": 1}
 
 
+@pytest.mark.full
 @conversation
 async def test_slices_leave_a_deposed_coordinator_that_is_still_running(config, proxy, proxied, monkeypatch):  # noqa: F811
     monkeypatch.setattr(following, "LOOKUP_S", 1000)
@@ -151,6 +152,7 @@ async def test_slices_leave_a_deposed_coordinator_that_is_still_running(config, 
         assert await delivers(second)
 
 
+@pytest.mark.full
 @conversation
 async def test_an_exit_needs_no_expiry_and_slices_find_the_successor_in_the_store(config):
     async with serving(config) as (cluster, first):
@@ -167,6 +169,7 @@ async def test_an_exit_needs_no_expiry_and_slices_find_the_successor_in_the_stor
         assert (cluster.incarnations, cluster.failures) == (before, [])
 
 
+@pytest.mark.full
 @conversation
 async def test_a_restarted_holder_takes_over_at_once_even_if_the_answer_is_lost(config, proxy, proxied):  # noqa: F811
     async with serving(config) as (cluster, first):
@@ -223,6 +226,7 @@ async def test_a_replaced_slice_is_ignored_at_once_then_refused_and_ends(config,
         assert await delivers(first)
 
 
+@pytest.mark.full
 @conversation
 async def test_one_of_two_standbys_takes_over_and_the_other_follows_it(config):
     async with serving(config) as (cluster, first):
@@ -238,6 +242,7 @@ async def test_one_of_two_standbys_takes_over_and_the_other_follows_it(config):
         assert await delivers(first)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_handover_waits_for_a_standby_on_another_machine(config):
     async with serving(config) as (cluster, first):
@@ -254,6 +259,7 @@ async def test_a_handover_waits_for_a_standby_on_another_machine(config):
         keeping.cancel()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_second_cluster_starts_only_after_the_first_has_crashed_and_ends_its_slices(config, monkeypatch):
     async with serving(config) as (cluster, first):

@@ -26,6 +26,7 @@ async def brokers(tmp_path):
         yield home, city
 
 
+@pytest.mark.full
 @conversation
 async def test_a_backlog_survives_a_restart_and_resets_of_the_line(tmp_path):
     async with brokers(tmp_path) as (home, city), connect(home.url, client_id="meter") as meter:

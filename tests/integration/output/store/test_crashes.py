@@ -84,6 +84,7 @@ def with_backlogs(writer, rng):
     return writer
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("crashes", [8, slow(60)])
 def test_a_machine_that_dies_at_any_operation_keeps_what_was_committed(machine, bucket, crashes):
     output, story, rng = machine(), Story(random.Random(1)), random.Random(2)
@@ -318,6 +319,7 @@ def test_a_slot_is_not_adopted_because_the_store_delayed_its_heartbeats(machine,
     owner.writer.sync()  # would raise Fenced
 
 
+@pytest.mark.full
 def test_stopping_a_cluster_seals_the_rows_of_killed_exit_points(machine, bucket, monkeypatch):
     monkeypatch.setattr(store_output, "STOPPED_S", 0.1)
     story = Story(random.Random(12))
@@ -346,6 +348,7 @@ def test_a_new_store_refuses_segments_without_a_manifest(machine, bucket, postgr
         machine(postgres_server.new_database()).join()
 
 
+@pytest.mark.full
 def test_a_new_store_continues_the_log_and_an_outdated_one_does_not(machine, bucket, postgres_server):
     story = Story(random.Random(13))
     old = take_over(machine(), 1).writer

@@ -101,6 +101,7 @@ def test_old_days_are_swept_once_a_day(bucket, requests):
     assert tidying.going == 18
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("settings", "expected"), [(S3, 1), (OutputSettings(path="output", all=True), 6)])
 def test_a_live_subscription_with_since_does_not_end_segments_early(settings, expected, monkeypatch):
     site, cuts, begin = Site(output=settings), [], CutRequests.begin

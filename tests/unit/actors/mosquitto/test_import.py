@@ -227,6 +227,7 @@ def test_a_long_acl_is_converted_as_far_as_it_fits(tmp_path: Path) -> None:
     assert len(str(refused.value)) < 600
 
 
+@pytest.mark.full
 def test_hundreds_of_deny_rules_and_of_rules_with_plus_are_converted(tmp_path: Path) -> None:
     lines = ["user ana", "topic read d/#", *(f"topic deny d/{n}/#" for n in range(200))]
     lines += ["user Küche 2", *(f"topic read d/{n}/+/state" for n in range(600))]

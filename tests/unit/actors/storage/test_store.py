@@ -59,6 +59,7 @@ def test_what_was_written_is_there_again(tmp_path: Path) -> None:
         assert len(history) == 2
 
 
+@pytest.mark.full
 def test_a_process_that_is_killed_leaves_what_it_wrote(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     code = (

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from types import SimpleNamespace
 
+import pytest
 from ray.actor import ActorClass
 
 from actors.supervision.active_coordinator import ActiveCoordinator
@@ -36,11 +37,13 @@ def told(forbidden: bool) -> tuple[str, set[str], str]:
     return began, set(nice), done.stderr
 
 
+@pytest.mark.full
 def test_a_process_that_began_behind_all_others_is_as_urgent_as_they_or_says_why_not() -> None:
     _, nice, logged = told(forbidden=False)
     assert (nice == {"0"}) != ("RAY_worker_niceness=0" in logged), (nice, logged)
 
 
+@pytest.mark.full
 def test_one_that_may_not_change_that_says_so() -> None:
     began, nice, logged = told(forbidden=True)
     assert nice == {began}

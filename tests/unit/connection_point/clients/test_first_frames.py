@@ -20,6 +20,7 @@ FOR_MQTT = (
 )
 
 
+@pytest.mark.full
 def test_random_first_frames_leave_nothing_behind() -> None:
     strangers = Strangers(seed=7)
     strangers.come(6000)

@@ -296,6 +296,7 @@ def test_nothing_is_kept_of_clients_that_are_gone() -> None:
     assert machine.parts.publication_intake.credit.publishers == 0
 
 
+@pytest.mark.full
 def test_hostile_bytes_harm_nobody_else() -> None:
     """Random bytes and truncated frames close or stall only their own connection; the state machine never raises."""
     rng = random.Random(7)

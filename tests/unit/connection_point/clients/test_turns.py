@@ -304,6 +304,7 @@ def refused(edge: Edge, connection: int) -> int:
     return sum(isinstance(one, frames.Refused) for one in edge.heard(connection))
 
 
+@pytest.mark.full
 def test_costly_filters_wait_for_time_to_pass_and_usual_ones_do_not() -> None:
     edge = Edge(Config())
     loud = [edge.login(f"loud-{number}") for number in range(20)]

@@ -129,6 +129,7 @@ async def test_a_reading_that_crashes_the_program_is_the_only_dead_letter():
         assert seen[-3:] == [6, 7, 8]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("fault", ["close", "cut", "crash"])
 @conversation
 async def test_what_the_program_never_saw_is_no_dead_letter(fault):

@@ -39,6 +39,7 @@ def remove_all(edge: Edge, first: list[SubscriptionChange]) -> list[int]:
     return removed
 
 
+@pytest.mark.full
 def test_what_many_leave_behind_at_once_is_removed_in_portions_and_all_of_it() -> None:
     edge, clients, ids = crowd("a", "b", "c")
     for client in clients:
