@@ -16,6 +16,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from cluster.helpers.quantities import duration_text
+from cluster.helpers.timestamps import iso_text
 from cluster.pipeline_status import PipelineReport
 
 STALL_S = 60.0
@@ -34,6 +35,8 @@ OVERTAKEN_S = 3600.0
 """A table that lags is a problem from this long before retention deletes its unread rows."""
 STALLED_GAUGE = "condition_stalled_ms:"
 """Followed by a condition's name, the key under which a connection point reports how long its results have waited."""
+BACKLOG_GAUGES = ("has_backlog", "gap_from_us", "gap_until_us")
+"""Followed by `:` and a sink's client id, what a connection point reports about that sink's backlog in the output."""
 LIMIT_GAUGE = "limit_used_percent:"
 """The start of the keys under which a connection point reports the limits that it has nearly reached."""
 REFUSING_GAUGE = "limit_refusing:"
@@ -85,6 +88,7 @@ class Flow(msgspec.Struct, frozen=True):
     last_loss: str = ""
     last_loss_s: float | None = None
     """How long ago it last dropped data or set them aside, or None if it never has."""
+    is_loss_certain: bool = True
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -173,7 +177,8 @@ def _flow_faults(flow: Flow, max_cut_s: float | None) -> Iterator[Fault]:
         yield fault("problem", f": {problem}")
     recent_s = OUTBOX_RECENT_S if flow.kind in ("uplink", "link") else RECENT_S
     if flow.last_loss_s is not None and flow.last_loss_s < recent_s:
-        yield fault("lost", f" lost data {duration_text(flow.last_loss_s)} ago: {flow.last_loss}")
+        verb = "lost data" if flow.is_loss_certain else "found a possible gap"
+        yield fault("lost", f" {verb} {duration_text(flow.last_loss_s)} ago: {flow.last_loss}")
 
 
 def sink_flow(name: str, row: Mapping[str, Any]) -> Flow:
@@ -183,13 +188,20 @@ def sink_flow(name: str, row: Mapping[str, Any]) -> Flow:
         problems.append(f"{error}; `kittiwake sink reload` resumes it")
     elif row["state"] == "failed" and not row.get("has_queue", True):
         problems.append(f"it cannot subscribe, and misses what is published: {error}")
+    losses = []
+    if is_certain := bool(row.get("dead_letters") or row.get("dropped") or not row.get("gaps")):
+        losses.append(f"dead letters {row.get('dead_letters', 0):,}, dropped {row.get('dropped', 0):,} in total")
+    if "gap_until_us" in row:
+        times = f"{iso_text(row.get('gap_from_us', 0))} to {iso_text(row['gap_until_us'])}"
+        losses.append(f"the matched output may lack readings from {times}; the log has the cause")
     return Flow(
         "sink",
         name,
         stalled_s=row.get("stalled_s", 0.0),
         error=error,
         problems=problems,
-        last_loss=f"dead letters {row.get('dead_letters', 0):,}, dropped {row.get('dropped', 0):,} in total",
+        last_loss="; ".join(losses) or "the matched output may lack readings; the log has the time and the cause",
+        is_loss_certain=is_certain,
         last_loss_s=row.get("last_loss_s"),
     )
 
@@ -234,6 +246,7 @@ What a subscriber's own policy drops is not among them.
 """
 _WAITS = {
     "disk_full": ("THE DISK IS FULL, waiting for space", "free space on the disk of the data directory"),
+    "disk_hung": ("THE DISK DOES NOT RESPOND, waiting for a write", "check the disk, its mount and the kernel's log"),
     "store_unavailable": ("THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL", "the log has the error"),
     "output_storage_unavailable": (
         "OBJECT STORAGE IS UNAVAILABLE, the matched output waits in the store",

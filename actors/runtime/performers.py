@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Protocol
 
-from cluster.messages import Instruction, Peer, Store
+from cluster.messages import Instruction, NotStored, Peer, Store
 
 
 class Supervisor(Protocol):
@@ -62,8 +62,8 @@ class OutputSink(Protocol):
         """Execute an instruction for the log of matched publications, or buffer it until `flush`. Errors are fatal."""
         ...
 
-    def flush(self) -> None:
-        """Execute the buffered instructions. Called before any message that depends on them is sent."""
+    def flush(self) -> list[NotStored]:
+        """Execute the buffered instructions before any message that depends on them is sent. Return the failures."""
         ...
 
     def close(self) -> None: ...

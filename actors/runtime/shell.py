@@ -20,6 +20,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from time import perf_counter_ns
 from typing import Protocol
@@ -176,6 +177,8 @@ class Shell:
         self.login_checker: LoginChecker | None = None
         self.directory: Path | None = None
         """The coordinator's data directory, used to distinguish a full disk from other write errors."""
+        self.persists_to_disk = False
+        """Whether the coordinator's writes block until a local disk has synced them."""
         self.store_wait = StoreWait(str(own.peer), lambda cause: self.post(WritesWait(cause)))
         self._postponed: list[Instruction] = []
         self._filter_worker = FilterWorker(self.post)
@@ -483,8 +486,9 @@ class Shell:
 
     def _persist(self, instruction: Persist) -> None:
         assert self.supervisor is not None, "only the coordinator has a memory"
+        write = partial(self.supervisor.persist, instruction.memory, instruction.entry)
         try:
-            writing = self.supervisor.persist(instruction.memory, instruction.entry)
+            writing = self.store_wait.block_briefly(write) if self.persists_to_disk else write()
         except Exception as error:
             if not must_wait(error, self.directory):
                 raise
@@ -499,11 +503,16 @@ class Shell:
     def _persisted(self, writing: asyncio.Future[None]) -> None:
         if writing.cancelled() or self.is_stopped:
             return
-        if (error := writing.exception()) is not None:
+        if (error := writing.exception()) is None:
+            if self.persists_to_disk:
+                self.store_wait.end()
+            postponed, self._postponed = self._postponed[1:], []
+            self.act(lambda: postponed)
+        elif must_wait(error, self.directory):
+            self.store_wait.begin(error)
+            self._loop.call_later(RETRY_S, self._persist_again)
+        else:
             self._fail(error)
-            return
-        postponed, self._postponed = self._postponed[1:], []
-        self.act(lambda: postponed)
 
     def _persist_again(self) -> None:
         if self.is_stopped:
@@ -567,7 +576,8 @@ class Shell:
     def _flush(self) -> None:
         if self.output is not None:
             try:
-                self.output.flush()
+                for refused in self.output.flush():  # now, because a reply to the deliveries must not overtake it
+                    self.dispatch(refused)
             except Exception as error:
                 self._fail(error)
                 return

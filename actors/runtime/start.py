@@ -132,6 +132,7 @@ async def start_coordinator(
     measures = Measures(COORDINATOR, interval_ms)
     shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
     shell.directory = None if config is None else config.directory
+    shell.persists_to_disk = config is not None and config.store.url is None
     clocked = Clocked(machine, measures)
     address = host, await shell.listen(host, port, None if config is None else config.lanes)
     try:

@@ -41,7 +41,9 @@ async def _serve() -> None:
             rows = {name: runner.report() for name, runner in runners.items()}
             with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
                 admin = admin or await asyncio.to_thread(open_admin, config)
-                await admin.sinks({"revision": revision, "pid": os.getpid(), "sinks": rows})
+                answer = await admin.sinks({"revision": revision, "pid": os.getpid(), "sinks": rows})
+                for name, runner in runners.items():
+                    runner.has_backlog = "has_backlog" in answer["sinks"][name]
             await asyncio.sleep(STARTING_REPORT_S if any(r["state"] == "starting" for r in rows.values()) else REPORT_S)
 
     async with asyncio.TaskGroup() as tasks:

@@ -18,7 +18,7 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import groupby, islice
 from typing import Literal, Self
 
@@ -244,7 +244,7 @@ class Consumer:
     def _oldest_time(self) -> float:
         return min((queue[0].time or queue[0].at for queue in self._lanes.values() if queue), default=math.inf)
 
-    async def catch_up(self, subscription: Subscription) -> None:
+    async def catch_up(self, subscription: Subscription, has_backlog: Callable[[], bool]) -> None:
         """Wait until all that a subscription has matched so far is written, from the queue or the stored output."""
         begun_s, has_passed = time.time(), False
         idle_periods, needed = 0, 1
@@ -257,7 +257,8 @@ class Consumer:
                 return
             recent_s = max(begun_s, time.time() - 2 * IDLE_S)
             if self._client.connected and min([self._oldest_time(), *written.values()]) >= recent_s:
-                idle_periods += 1
+                # Silence proves nothing while the broker cannot read the output, as on a full disk.
+                idle_periods = 0 if has_backlog() else idle_periods + 1
             else:
                 idle_periods, needed = 0, PAST_IDLE_PERIODS if has_past(subscription.filter) else 1
 

@@ -74,6 +74,8 @@ class SinkRunner:
         self._text = subscription_text(settings, config)
         self.has_previous_filter = False
         """Whether the queue of an earlier filter is still being delivered."""
+        self.has_backlog = False
+        """Whether the broker has reported that it has yet to read the output for this sink."""
         self._has_queue = False
         """Whether the durable session has the configured subscription."""
         self._failing = time.monotonic(), 0
@@ -193,14 +195,14 @@ class SinkRunner:
         """
         text, policy = self._text, self._settings.policy
         if not self._is_configured(current):
-            await consumer.catch_up(current)
+            await consumer.catch_up(current, lambda: self.has_backlog)
             if (current.policy, _parts(current.filter)[2]) == (policy, _parts(text)[2]):
                 await current.update(text)
             else:
                 current = await client.subscribe(text, policy=policy)
         for subscription in held:
             if subscription is not current:
-                await consumer.catch_up(subscription)
+                await consumer.catch_up(subscription, lambda: self.has_backlog)
                 await subscription.close()
         self.has_previous_filter = False
         await current.take()  # returns no notifications, because the consumer reads them all

@@ -5,8 +5,9 @@
     seal   several times a second, rotates the write-ahead file if due, seals, compacts, applies retention and
            adopts the output of removed slots; a cut makes it rotate at once
 
-On a full disk, an append fails with a NotStored event, and sealing retries later. Any other disk error terminates the
-process, and the next incarnation recovers from the files.
+On a full disk, an append fails with a NotStored event, and sealing retries later. Each flush retries the rows that are
+owed (`cluster/exit_point/written.py`). Any other disk error terminates the process, and the next incarnation recovers
+from the files.
 
 With a store, no append fails, and both threads wait while the store is unavailable. While segments cannot be written,
 sealing retries and rows accumulate in the store. Above `output.backlog_bytes`, the writer reports the output as full.
@@ -30,6 +31,7 @@ from actors.storage.database import Fenced, StoreError
 from actors.storage.output_storage import open_storage
 from actors.storage.waiting import StoreWait, must_wait
 from cluster.config import Config
+from cluster.exit_point.matched import owed_part
 from cluster.helpers.clock import SteadyClock
 from cluster.messages import (
     AdoptOutput,
@@ -49,6 +51,7 @@ from cluster.messages import (
     Stored,
 )
 from cluster.output.adopting import left_behind
+from cluster.output.disk import LocalDisk
 from cluster.output.manifest import STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
@@ -135,6 +138,8 @@ class OutputWriter:
         self._reads = commits = waits or StoreWait(f"matched output {slot}")
         commits.is_remote = self._has_store
         self._storage = open_storage(config, lambda work: self._reads.retry(work, self._closing))
+        if isinstance(local := self._storage.write_ahead, LocalDisk):
+            local.syncing = commits.watched
         try:
             retry = partial(commits.retry, closing=self._closing)
             self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
@@ -153,6 +158,9 @@ class OutputWriter:
         self._wanted = 0
         self._number = 0
         self._gathered: list[AppendOutput] = []
+        self._owed: deque[AppendOutput] = deque()  # bounded by the publishers' windows
+        self._refused: list[NotStored] = []
+        self._space = StoreWait(f"matched output {slot}")
         self._errors = 0
         self._full = False
         self._state = OutputState(0, 0, 0, 0, False, 0)
@@ -186,7 +194,9 @@ class OutputWriter:
         if isinstance(instruction, AppendOutput):
             self._gathered.append(instruction)
             return
-        self.flush()
+        self._write()
+        if isinstance(instruction, ReadOutput | SealOutput):
+            self._owed.clear()  # a recovery retransmits them, because they were not acknowledged
         match instruction:
             case NameOutputClients(names, ended):
                 self._writer.name_clients(names, ended)
@@ -207,25 +217,45 @@ class OutputWriter:
                 self._adopt = slots
                 self._wake_seal.set()
 
-    def flush(self) -> None:
-        """Write the buffered publications to the log.
+    def flush(self) -> list[NotStored]:
+        """Write the buffered publications to the log, and return what a full disk has refused. Raises other errors."""
+        self._write()
+        refused, self._refused = self._refused, []
+        return refused
 
-        If the disk is full, they are reported with NotStored events. Other errors are raised.
-        """
+    def _write(self) -> None:
         batch, self._gathered = self._gathered, []
-        if not batch:
-            return
         try:
-            self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
+            while self._owed:  # first, because a publisher's rows must stay in order
+                self._append([self._owed[0]])
+                self._owed.popleft()
+            if self._space.cause:
+                self._space.end()
+            if batch:
+                self._append(batch)
         except OSError as error:
             if not is_disk_full(error):
                 raise
-            self._errors += 1
+            self._errors += bool(batch)
             self._full = True
-            reason = f"overloaded: not in the matched output, {error.strerror or error}"
             for one in batch:
-                self._emit(NotStored(one.number, one.matched.rows, reason))
-            return
+                self._refuse(one, error)
+
+    def _refuse(self, append: AppendOutput, error: OSError) -> None:
+        """Keep the owed rows of a failed append for a retry, and drop the others."""
+        owed = owed_part(append.matched, append.queues)
+        if owed.rows:
+            self._owed.append(AppendOutput(append.number, owed, sync=True))
+            self._space.begin(error)
+        if dropped := append.matched.rows - owed.rows:
+            self._writer.dropped(time.time_ns() // 1000)
+        runs = (run for run in owed.runs if run.skipped < run.count)
+        ends = tuple((run.publisher, run.instance, run.first_sequence + run.count - 1) for run in runs)
+        reason = f"overloaded: not in the matched output, {error.strerror or error}"
+        self._refused.append(NotStored(append.number, dropped, reason, ends))
+
+    def _append(self, batch: list[AppendOutput]) -> None:
+        self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
         self._number = batch[-1].number
         self._full = False
         if self._is_resting:
@@ -311,6 +341,8 @@ class OutputWriter:
         # The cuts are copied before the rotation. One that arrives later may cover rows in the new file, and has to
         # wait for the next step.
         now_s, cuts = time.monotonic(), list(self._cuts)
+        if self._owed:  # they were delivered before the cut's request, so the cut must contain them
+            cuts = []
         size = self._writer.open_bytes
         old = now_s - self._rotated_s >= self._config.commit_age_s
         old &= not self._is_unreachable or size >= WAITING_FILE_BYTES

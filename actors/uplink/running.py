@@ -18,6 +18,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from actors.storage.damage import damaged_files, open_or_replace
+from actors.storage.waiting import StoreWait
 from actors.uplink.connection import Dialer, EndConnection, log, uptime_us
 from actors.uplink.outbox_file import OutboxFile
 from cluster.output.folders import boot_id
@@ -55,6 +56,7 @@ class RunningUplink:
         self.opposite: RunningUplink | None = None
         """The uplink in the other direction, whose destination is this one's source."""
         self._sessions_lost = 0
+        self._disk = StoreWait("the outbox")
         self._loss_logged_s: float | None = None
         self.connections = [
             EndConnection(end, dialer, self._post, machine.disconnected)
@@ -65,7 +67,10 @@ class RunningUplink:
         """Return the status after the last turn."""
         if self._damaged:
             self._damaged = damaged_files(self._damaged[0].parent)
-        return replace(self._status, damaged=[str(one) for one in self._damaged])
+        hung = ["the disk of the outbox does not respond, so publishers wait"] if self._disk.cause else []
+        return replace(
+            self._status, problems=[*self._status.problems, *hung], damaged=[str(one) for one in self._damaged]
+        )
 
     async def subscribed(self) -> None:
         """Wait until the source has answered the subscriptions, so that it keeps readings for the uplink."""
@@ -114,7 +119,11 @@ class RunningUplink:
                 function()
             for connection in self.connections:
                 connection.tick()
-            has_more = await loop.run_in_executor(self._thread, lambda: machine.turn(_now()))
+            turn = loop.run_in_executor(self._thread, lambda: machine.turn(_now()))
+            with self._disk.watched():
+                while not (await asyncio.wait([turn], timeout=TICK_S))[0]:
+                    self._disk.watch()
+            has_more = turn.result()
             for connection in self.connections:
                 connection.flush()
             self._report(machine.status())

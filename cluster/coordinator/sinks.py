@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from cluster.config import Config
 from cluster.config.sinks import Sink
+from cluster.health import BACKLOG_GAUGES
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
 
@@ -52,6 +54,9 @@ class SinkReports:
         self._heard_ms = self._heard_ms or now_ms
         silent_ms = now_ms - self._heard_ms
         sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}
+        for row, record, name in product(sinks.values(), self._shared.records.values(), BACKLOG_GAUGES):
+            if value := record.counters.get(f"{name}:{row.get('client_id')}"):
+                row[name] = value
         for row in sinks.values() if silent_ms > SILENT_MS else ():
             if row["state"] != "disabled":
                 row |= {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}

@@ -161,7 +161,7 @@ class Handover:
         self._ready = False
         self._changed: dict[PublisherKey, None] = {}  # publishers that changed after being copied
         self._coming: dict[PublisherKey, Publisher] = {}
-        self._departed: dict[PublisherKey, Publisher] = {}
+        self.departed: dict[PublisherKey, Publisher] = {}
 
     @property
     def taken(self) -> bool:
@@ -232,7 +232,7 @@ class Handover:
             if key in self._changed:
                 states.setdefault(follower, []).append(_state(key, publisher, len(publisher.pending)))
             if publisher.pending:
-                self._departed[key] = publisher
+                self.departed[key] = publisher
         for slot, some in sorted(states.items()):
             out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, some, False)))
 
@@ -279,7 +279,7 @@ class Handover:
 
         The publisher must have publications that await acknowledgement.
         """
-        return self._coming[key] if key in self._coming else self._departed[key]
+        return self._coming[key] if key in self._coming else self.departed[key]
 
     @property
     def finished(self) -> bool:
@@ -287,5 +287,5 @@ class Handover:
 
         This includes acknowledging all publications of the publishers that moved away.
         """
-        departing = any(publisher.pending for publisher in self._departed.values())
+        departing = any(publisher.pending for publisher in self.departed.values())
         return self._handed_over and self.taken and not departing

@@ -183,8 +183,10 @@ class ExitPoint:
                 self._view = view_of(message)
                 self._since = epoch
                 self._adopt(self._view)
-            case NameClients(names, ended):
-                if self._written is not None:
+            case NameClients(names, ended, queues):
+                if self._written is not None and queues is not None:
+                    self._written.set_queues(peer.slot, queues)
+                elif self._written is not None:
                     self._out.append(NameOutputClients(names, ended))
             case PublishersFinished():
                 self._discard_publishers(message)
@@ -488,6 +490,12 @@ class ExitPoint:
                 self._settle_stored()
                 self._go_on()
             case NotStored():
+                # The shell reports this before the rows are delivered, so their acknowledgements are still pending.
+                departed = {} if self._handover is None else self._handover.departed
+                for name, instance, sequence in event.owed:
+                    self._rounds.split_all()
+                    if publisher := self._publishers.get(key := (name, instance)) or departed.get(key):
+                        self._written.wait_for_space(event.number, key, publisher, sequence)
                 self._end_output_waits(self._written.take_failed(event))
                 self._go_on()
 

@@ -153,6 +153,14 @@ class MatchedRow(NamedTuple):
         return array("q", found)
 
 
+def owed_part(matched: Matched, queues: frozenset[int]) -> Matched:
+    """Return the record with only the rows of the runs that one of these subscriptions has matched."""
+    rows = list(rows_of(matched)) if queues else []
+    owed = {row.run for row in rows if not queues.isdisjoint(row.subscriptions())}
+    runs = [run if run in owed else msgspec.structs.replace(run, skipped=run.count, since=0) for run in matched.runs]
+    return Matched(matched.epoch, sum(row.run in owed for row in rows), runs, matched.hits)
+
+
 def rows_of(matched: Matched) -> Iterator[MatchedRow]:
     """Yield one row per publication in a record of the matched output, in publication order."""
     found = merge(matched.hits)

@@ -11,8 +11,10 @@ With a store, a row that is not yet committed exists only in this process. Every
 rows, and so does the handover of publishers to other exit points.
 
 Without a store, if the disk is full, publications are still delivered, but their rows are dropped and counted as lost.
-Publishers that requested `stored` receive `overloaded` for them. With a store, no row is dropped: while the backlog is
-full, the acknowledgements of committed rows are withheld, so that publishers stop once their windows are full.
+Publishers that requested `stored` receive `overloaded` for them. The exception is a row that is *owed* to a durable
+subscription with `since`, such as a sink's, because the output is its queue. That row waits in the writer, and its
+acknowledgement waits here. With a store, no row is dropped: while the backlog is full, the acknowledgements of
+committed rows are withheld. In both cases, publishers stop once their windows are full.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from operator import attrgetter
 from cluster.exit_point.handover import Publisher, Waiting
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.exit_point.matched import HitColumns, hits_of, matched_places
-from cluster.messages import AppendOutput, DiscardOutputMarks, NotStored, OutputState, Result, Run, Stored
+from cluster.messages import DISK_FULL, AppendOutput, DiscardOutputMarks, NotStored, OutputState, Result, Run, Stored
 from cluster.messages.matched import Matched, MatchedRun
 
 _is_stored = attrgetter("stored")
@@ -41,13 +43,17 @@ class Written:
         self._synced = 0  # the number of the last write that is durable
         self.state = OutputState(0, 0, 0, 0, False, 0)
         self._waiting: deque[tuple[int, Waiting, list[int]]] = deque()
+        self._owed: deque[tuple[int, Waiting, list[int]]] = deque()  # apart, because each failure scans `_waiting`
+        self._queues_at: dict[int, frozenset[int]] = {}
+        self._queues: frozenset[int] = frozenset()
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
 
     def gauges(self) -> dict[str, int]:
         """Return the matched output's counters and gauges."""
         state = self.state
         return self.counters | {
-            "output_unstored_runs": len(self._waiting),
+            DISK_FULL: int(bool(self._owed)),
+            "output_unstored_runs": len(self._waiting) + len(self._owed),
             "output_rows": state.rows,
             "output_segments": state.segments,
             "output_bytes": state.bytes,
@@ -61,7 +67,12 @@ class Written:
     @property
     def has_volatile_rows(self) -> bool:
         """Whether a crash of this process would lose rows that were appended."""
-        return self.has_store and bool(self._waiting) and self._waiting[-1][0] > self._synced
+        return bool(self._owed or (self.has_store and self._waiting and self._waiting[-1][0] > self._synced))
+
+    def set_queues(self, connection_point: int, queues: frozenset[int]) -> None:
+        """Record which subscriptions of a connection point use the output as their queue."""
+        self._queues_at[connection_point] = queues
+        self._queues = frozenset().union(*self._queues_at.values())
 
     def learn(self, marks: WrittenMarks) -> None:
         """Adopt each publisher's last written sequence number, as read from the matched output after a crash."""
@@ -76,6 +87,7 @@ class Written:
     def reset(self) -> None:
         """Forget the publications that wait for a disk sync, which publishers retransmit after a recovery."""
         self._waiting.clear()
+        self._owed.clear()
 
     def covered(self, run: Run) -> int:
         """Return a publisher's last sequence number that is already on disk or acknowledged.
@@ -166,7 +178,7 @@ class Written:
     def _numbered(self, matched: Matched, *, sync: bool) -> AppendOutput:
         self._number += 1
         self.counters["output_appended"] += matched.rows
-        return AppendOutput(self._number, matched, sync)
+        return AppendOutput(self._number, matched, sync, self._queues)
 
     def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
         """Skip retransmitted publications that were already written to disk before a crash.
@@ -191,6 +203,12 @@ class Written:
         """Delay an acknowledgement until write `number` is on disk. If the write fails, `sequences` are rejected."""
         self._waiting.append((number, waiting, sequences))
 
+    def wait_for_space(self, number: int, key: Key, publisher: Publisher, sequence: int) -> None:
+        """Delay a publisher's acknowledgements from `sequence` on, until the owed rows of write `number` are stored."""
+        if pending := next((one for one in publisher.pending if one.last >= sequence), None):
+            pending.waits += 1
+            self._owed.append((number, (key, publisher, pending), []))
+
     def stored(self, event: Stored) -> None:
         self._synced = event.upto
 
@@ -201,19 +219,21 @@ class Written:
         """
         done: list[Waiting] = []
         if not (may_withhold and self.has_store and self.state.full):
-            while self._waiting and self._waiting[0][0] <= self._synced:
-                done.append(self._waiting.popleft()[1])
+            for waiting in (self._waiting, self._owed):
+                while waiting and waiting[0][0] <= self._synced:
+                    done.append(waiting.popleft()[1])
         return done
 
     def take_failed(self, event: NotStored) -> list[Waiting]:
-        """Remove and return the publications that were waiting for a failed write, and mark them as rejected."""
+        """Remove and return the publications that were waiting for a failed write, and reject those not owed."""
         done: list[Waiting] = []
         self.counters["output_lost"] += event.rows
         kept: deque[tuple[int, Waiting, list[int]]] = deque()
         for number, waiting, sequences in self._waiting:
             if number == event.number:
-                waiting[2].rejected += [(sequence, event.reason) for sequence in sequences]
-                self.counters["output_overloaded"] += len(sequences)
+                if not any(one[:2] == waiting[0] and one[2] == waiting[2].last for one in event.owed):
+                    waiting[2].rejected += [(sequence, event.reason) for sequence in sequences]
+                    self.counters["output_overloaded"] += len(sequences)
                 done.append(waiting)
             else:
                 kept.append((number, waiting, sequences))

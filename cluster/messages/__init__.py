@@ -63,6 +63,8 @@ from cluster.messages.conditions import (
 )
 from cluster.messages.events import (
     DISK_FULL,
+    DISK_HUNG,
+    DISK_SLOW,
     HTTP_LISTENER,
     MAIN_LISTENER,
     SDK_LISTENER,
@@ -310,6 +312,8 @@ __all__ = [
     "COORDINATOR_PEER",
     "DATA_LAYERS",
     "DISK_FULL",
+    "DISK_HUNG",
+    "DISK_SLOW",
     "EXIT_POINT",
     "HTTP_LISTENER",
     "MAIN_LISTENER",

@@ -141,18 +141,20 @@ class Stored(NamedTuple):
     upto: int
 
 
-DISK_FULL, STORE_UNAVAILABLE = "disk_full", "store_unavailable"
+DISK_FULL, DISK_HUNG, STORE_UNAVAILABLE = "disk_full", "disk_hung", "store_unavailable"
 """The reasons why a write can wait. Each is also the name of a gauge."""
+DISK_SLOW = "disk_slow"
+"""A further reason, which only stops the coordinator's clock, and is no fault."""
 
 
 class WritesWait(NamedTuple):
     """A database write has started to wait, or the waiting write has completed."""
 
     cause: str
-    """DISK_FULL or STORE_UNAVAILABLE, or "" once the write has completed."""
+    """One of the reasons above, or "" once the write has completed."""
 
     def gauges(self) -> dict[str, int]:
-        return {DISK_FULL: int(self.cause == DISK_FULL), STORE_UNAVAILABLE: int(self.cause == STORE_UNAVAILABLE)}
+        return {cause: int(self.cause == cause) for cause in (DISK_FULL, DISK_HUNG, STORE_UNAVAILABLE)}
 
 
 class NotStored(NamedTuple):
@@ -163,7 +165,10 @@ class NotStored(NamedTuple):
 
     number: int
     rows: int
+    """The number of rows that were dropped."""
     reason: str
+    owed: tuple[tuple[str, int, int], ...] = ()
+    """(publisher, instance, last sequence) of the runs whose rows wait for space. Stored follows for `number`."""
 
 
 class OutputMarks(NamedTuple):

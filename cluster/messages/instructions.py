@@ -179,6 +179,8 @@ class AppendOutput(NamedTuple):
     matched: Matched
     sync: bool
     """Whether to sync the rows to disk soon, and confirm that with a Stored event."""
+    queues: frozenset[int] = frozenset()
+    """The ids of the subscriptions whose queue is the output. On a full disk, their rows wait for space."""
 
 
 class NameOutputClients(NamedTuple):

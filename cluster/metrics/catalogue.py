@@ -281,9 +281,10 @@ DELIVERY = (
     ),
     _gauge(
         "disk_full",
-        (CONNECTION_POINT, COORDINATOR),
+        (CONNECTION_POINT, EXIT_POINT, COORDINATOR),
         "1 while a write to the data directory waits for disk space, else 0.",
     ),
+    _gauge("disk_hung", (CONNECTION_POINT, EXIT_POINT, COORDINATOR), "1 while a write has taken over 30 s, else 0."),
     _gauge(
         "store_unavailable",
         (CONNECTION_POINT, EXIT_POINT, COORDINATOR),

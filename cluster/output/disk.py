@@ -13,7 +13,7 @@ import contextlib
 import fcntl
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 GROUP_MARK = "_group_readable"
 """While this file exists in a local log's folder, every process that adds a file lets the group read it."""
+
+Watch = Callable[[], contextlib.AbstractContextManager[None]]
 
 
 class File(Protocol):
@@ -77,7 +79,8 @@ class Disk(ReadableDisk, Protocol):
 
 
 class _LocalFile:
-    def __init__(self, path: Path, flags: int) -> None:
+    def __init__(self, path: Path, flags: int, syncing: Watch) -> None:
+        self._syncing = syncing
         self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | flags, 0o600)
         self.position = os.fstat(self._descriptor).st_size
 
@@ -89,7 +92,8 @@ class _LocalFile:
             rest = rest[written:]
 
     def sync(self) -> None:
-        getattr(os, "fdatasync", os.fsync)(self._descriptor)  # macOS has no fdatasync
+        with self._syncing():
+            getattr(os, "fdatasync", os.fsync)(self._descriptor)  # macOS has no fdatasync
 
     def cut(self, position: int) -> None:
         os.ftruncate(self._descriptor, position)
@@ -111,6 +115,8 @@ class LocalDisk:
 
     def __init__(self, root: str | Path) -> None:
         self.root = Path(root)
+        self.syncing: Watch = contextlib.nullcontext
+        """The context of each sync, through which a writer notices a hung disk."""
 
     def __str__(self) -> str:
         return str(self.root)
@@ -124,10 +130,10 @@ class LocalDisk:
     def _open(self, path: str, flags: int) -> File:
         full = self.root / path
         try:
-            file = _LocalFile(full, flags)
+            file = _LocalFile(full, flags, self.syncing)
         except FileNotFoundError:
             self._make(full.parent)
-            file = _LocalFile(full, flags)
+            file = _LocalFile(full, flags, self.syncing)
         if (self.root / GROUP_MARK).exists():
             for one in (Path(path), *Path(path).parents):
                 _let_group_read(self.root / one, True)
@@ -164,7 +170,8 @@ class LocalDisk:
             os.replace(self.root / path, target)
 
     def sync_folder(self, path: str) -> None:
-        sync_folder(self.root / path)
+        with self.syncing():
+            sync_folder(self.root / path)
 
     def read(self, path: str) -> bytes:
         return (self.root / path).read_bytes()

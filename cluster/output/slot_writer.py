@@ -181,7 +181,7 @@ class SlotWriter:
         Uses a single write, because each system call must reacquire the GIL from the sealing thread.
 
         Raises:
-            OSError: The write failed. If the disk is full, nothing was appended, and the rows count as lost.
+            OSError: The write failed. If the disk is full, nothing was appended: retry, or call `dropped`.
         """
         with self._mutex:
             position, following = self._file.position, self.next
@@ -194,12 +194,15 @@ class SlotWriter:
             except OSError as error:
                 if is_disk_full(error):
                     self._file.cut(position)
-                    if self._guard is not None:
-                        self._guard.dropped(released_us)
                 raise
             self.next = following
             self._appended += len(batch)
             return self._appended
+
+    def dropped(self, time_us: int) -> None:
+        """Record that rows were given up on a full disk, so that readers learn of the gap."""
+        if self._guard is not None:
+            self._guard.dropped(time_us)
 
     def name_clients(self, names: list[tuple[int, str]], ended: list[int]) -> None:
         """Record the ids of new clients, and which clients have ended.

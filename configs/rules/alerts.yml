@@ -323,6 +323,15 @@ groups:
             Durable sessions, valid publications and their publishers are waiting, as are scaling and recovery. No
             acknowledged data is lost, and work resumes when you free some space. `kittiwake status` names the waiting
             processes.
+      # The gauge rises only when a write has taken 30 s.
+      - alert: KittiwakeDiskHung
+        expr: max by (cluster) (kittiwake_disk_hung) == 1
+        labels: {severity: page}
+        annotations:
+          summary: "a disk does not respond"
+          description: >-
+            Whatever must be stored is waiting, and resumes when the disk responds. `kittiwake status` names the waiting
+            processes. Check the disk, its mount and the kernel's log.
       # A failover of the database takes about half a minute, and needs no operator.
       - alert: KittiwakeStoreUnavailable
         expr: max by (cluster) (kittiwake_store_unavailable) == 1

@@ -28,6 +28,18 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeDiskFull", alertstate="firing", severity="page"}', value: 1}
 
+  - name: a disk hangs
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_disk_hung{layer="exit_point", slot="0"}', values: '0x4 1x20'}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 1m, exp_samples: []}
+      - expr: 'ALERTS'
+        eval_time: 75s
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KittiwakeDiskHung", alertstate="firing", severity="page"}', value: 1}
+
   - name: the store is unavailable for longer than a failover takes
     interval: 15s
     input_series:

@@ -425,7 +425,7 @@ def pending_not_handed_over(replace: Replace) -> None:
                     PublisherState(state.publisher, state.instance, state.released, 0) for state in one.message.states
                 ]
                 out[place] = Send(one.peer, PublisherStates(one.message.epoch, states, one.message.last))
-        for publisher in self._departed.values():
+        for publisher in self.departed.values():
             publisher.pending = deque()
 
     replace(Handover, "_part", part)

@@ -2,7 +2,7 @@
 
 The exit points need the ids for the matched output, their on-disk log of matches. An id is sent when the client opens
 its first subscription, before any publication can match. All ids are sent again when the lane to an exit point comes
-up, because the exit point may have restarted.
+up, because the exit point may have restarted. So are the subscriptions that use the output as their queue.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ class ClientNames:
         self._exit_points: set[Peer] = set()
         self._new: list[tuple[int, str]] = []
         self._ended: list[int] = []
+        self._queues: frozenset[int] = frozenset()
 
     def name(self, client: int, client_id: str) -> None:
         """Register the id of a client that opens a subscription."""
@@ -40,10 +41,18 @@ class ClientNames:
         if self._wanted and peer.layer == EXIT_POINT:
             self._exit_points.add(peer)
             self._send([peer], list(self._names.items()), [], out)
+            if self._queues:
+                out.append(Send(peer, NameClients([], [], self._queues)))
 
     def lane_down(self, peer: Peer) -> None:
         """Stop sending to an exit point until the link (lane) to it is up again."""
         self._exit_points.discard(peer)
+
+    def set_queues(self, queues: frozenset[int], out: list[Instruction]) -> None:
+        """Send the ids of the subscriptions that use the output as their queue, if they have changed."""
+        if queues is not self._queues and (queues or self._queues):
+            self._queues = queues
+            out += [Send(peer, NameClients([], [], queues)) for peer in sorted(self._exit_points)]
 
     def flush(self, out: list[Instruction]) -> None:
         """Send the ids that were registered or unregistered since the last call to all exit points."""

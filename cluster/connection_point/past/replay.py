@@ -117,6 +117,8 @@ class Replay:
     """That answer, once the matchers have confirmed the subscription."""
     gaps: int = 0
     """The number of skipped gaps that have not been reported to the client."""
+    gap_us: tuple[int, int] | None = None
+    """The times between which the latest gap may have had rows."""
     failure: dict[str, Any] | None = None
     """The payload of the `ended` result, once the subscription has ended."""
     error: str = ""

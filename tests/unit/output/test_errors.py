@@ -480,6 +480,7 @@ def test_the_manifest_records_every_loss_and_no_mere_crash(history, lost, monkey
                 disk.full = True
                 with pytest.raises(OSError, match="no space"):
                     writer.append([record(rng, {})[0]], START_US)
+                writer.dropped(START_US)
                 disk.full = False
             case "seal":
                 writer.rotate()
