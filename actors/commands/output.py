@@ -151,7 +151,7 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool, pat
 def verify(ctx: click.Context, place: str | None, config_path: str | None) -> None:
     """Check every segment for bad checksums, gaps in the offsets and duplicate publications.
 
-    Exit code 1 if there are problems. Notes are leftovers that a running or the next writer cleans up.
+    Exit code 1 if there are problems. A note is no loss: it names unsealed rows, a torn write or an unlisted file.
     """
     from cluster.output.reader import check_there
     from cluster.output.verify import verify as verified

@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 from actors.storage.locks import UNSUPPORTED
 from cluster.config import Config
-from cluster.output.continuity import check_manifests
+from cluster.output.continuity import all_slots, repair_manifest
 from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.running_lock import join
@@ -17,7 +17,7 @@ def join_output(config: Config) -> ExitStack:
 
     The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
     lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
-    cannot be taken, or if a local log's manifest is damaged, missing or outdated.
+    cannot be taken. A local log's manifest is rebuilt if it is damaged, missing or outdated.
 
     With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
     """
@@ -25,7 +25,8 @@ def join_output(config: Config) -> ExitStack:
         _set_permissions(config)
         if config.store.url is None and config.output_folder is not None:
             disk = LocalDisk(config.output_folder)
-            check_manifests(disk, disk)
+            for slot in all_slots(disk):
+                repair_manifest(disk, slot)
             return join(disk)
         from actors.storage.output_storage import open_storage
 

@@ -12,8 +12,10 @@ from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import ReadOutput
 from cluster.output import adopting, running_lock
 from cluster.output.adopting import Adopted, Compacted
+from cluster.output.continuity import repair_manifest
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
 from cluster.output.errors import OutputError
+from cluster.output.extent import is_local
 from cluster.output.manifest import Claim, slot_folder
 from cluster.output.s3 import with_parameters
 from cluster.output.slot_writer import SlotWriter
@@ -127,6 +129,8 @@ class LocalOutput:
             owner = self.write_ahead.owned(f"{slot_folder(slot)}/owner")
             if owner is not None:  # None while the previous incarnation is still exiting
                 locks.enter_context(owner)
+            if is_local(self.disk, self.write_ahead):
+                repair_manifest(self.write_ahead, slot)
             writer = SlotWriter(self.disk, self.write_ahead, slot, claim, settings)
             return _LocalLog(self, writer, claim.run, locks.pop_all())
 

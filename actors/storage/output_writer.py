@@ -27,6 +27,7 @@ from functools import partial
 
 import pyarrow as pa
 
+from actors.storage.damage import report_damage
 from actors.storage.database import Fenced, StoreError
 from actors.storage.output_storage import open_storage
 from actors.storage.waiting import StoreWait, must_wait
@@ -54,6 +55,7 @@ from cluster.output.adopting import left_behind
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
+from cluster.output.scrubbing import Scrubber
 from cluster.output.segments import encode_segment
 from cluster.output.slot_writer import is_disk_full
 from cluster.output.tidying import TidySettings
@@ -62,7 +64,7 @@ STEP_S = 0.2
 REST_S = 1.0
 """The sealing thread's interval while the write-ahead file of a local log is empty."""
 TIDY_S = 5.0
-"""Interval between runs of log compaction and retention.
+"""Interval between runs of log compaction and retention, and between checks for damaged files.
 
 It applies while no write-ahead file is being converted to Parquet.
 """
@@ -140,6 +142,9 @@ class OutputWriter:
         self._storage = open_storage(config, lambda work: self._reads.retry(work, self._closing))
         if isinstance(local := self._storage.write_ahead, LocalDisk):
             local.syncing = commits.watched
+        self._scrubber = Scrubber(local) if isinstance(local, LocalDisk) and local is self._storage.disk else None
+        self._directory, self._scrubbed_s = config.directory, -math.inf
+        self._reported: set[tuple[str, str]] = set()
         try:
             retry = partial(commits.retry, closing=self._closing)
             self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
@@ -349,6 +354,9 @@ class OutputWriter:
         # While object storage is unreachable, no write-ahead file can be converted to Parquet. Starting a new file for
         # each cut would then only create many small files.
         due = asked or stopping or old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
+        is_scrub_due = now_s - self._scrubbed_s >= TIDY_S
+        if self._scrubber is not None and (due or is_scrub_due):
+            self._writer.log.repair()
         full = self._rotate() if due else None
         if due and full is None:
             self._rotated_s = now_s
@@ -373,6 +381,15 @@ class OutputWriter:
                 self._tidied_s = now_s
                 self._tidy()
             self._adopt_left()
+            if is_scrub_due:
+                self._scrub(now_s)
+
+    def _scrub(self, now_s: float) -> None:
+        self._scrubbed_s = now_s
+        for path, text in self._scrubber.step(self._writer.log.manifest, now_s) if self._scrubber else ():
+            if (path, text) not in self._reported:  # or a report that the operator has deleted would return at once
+                self._reported.add((path, text))
+                report_damage(self._directory, f"{self._storage.disk}/{path}", text)
 
     def _ends(self, active: tuple[int, ...]) -> dict[int, int] | None:
         """Return where this log ends and, if `active` is given, where the logs of all other slots end.

@@ -10,6 +10,9 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     decoding     reads segments in bounded memory
     manifest     the list of a slot's committed segments
     continuity   detects a missing or outdated manifest
+    extent       records how far a log has been written
+    rebuilding   replaces a lost manifest
+    scrubbing    finds damaged files while the log is being written
     identity     the log's ID, which readers save with their offsets
     slot_log     commits segments, and fences old writers
     publishing   copies manifests from a store to object storage

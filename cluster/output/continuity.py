@@ -6,30 +6,36 @@ An unlisted segment is redundant only while another file has its rows. It shows 
 * the manifest's writer wrote it past the manifest's end, and no write-ahead file has its rows; or
 * it starts where a listed segment starts that is missing, as the result of a compaction does.
 
-No writer takes over such a log, because a new term would hide this evidence, and reuse offsets and file names.
+A local log also has a record of its extent, which the manifest must reach, and which no segment of its term exceeds.
+
+No writer takes over such a log, because a new term would hide this evidence, and reuse offsets and file names. A
+starting broker first rebuilds the manifest of a local log.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import NamedTuple
 
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OutputError
-from cluster.output.manifest import FORMAT, read_newest, slot_folder, slots_in
+from cluster.output.extent import read_extent
+from cluster.output.manifest import FORMAT, STORE_MARKER, read_newest, slot_folder, slots_in
 
-REMEDY = "put the latest manifest back, or move the whole output aside or choose a new output.path to start a new log"
+REMEDY = "put the latest manifest back or choose a new output.path; in a local folder, starting the broker rebuilds it"
 
 
 class SegmentName(NamedTuple):
     slot: int
     first: int
     term: int
+    number: int
 
 
 def segment_named(name: str) -> SegmentName | None:
     """Parse the name of a finished segment file, or return None for any other file."""
-    found = re.fullmatch(r"(\d{5,})-(\d{16})-(\d+)\.\d+\.parquet", name)
+    found = re.fullmatch(r"(\d{5,})-(\d{16})-(\d+)\.(\d+)\.parquet", name)
     return SegmentName(*map(int, found.groups())) if found else None
 
 
@@ -39,10 +45,27 @@ def segment_files(disk: ReadableDisk, since: str = "") -> dict[str, SegmentName]
     return {f"{day}/{name}": one for day in days for name in disk.names(day) if (one := segment_named(name))}
 
 
+def all_slots(disk: ReadableDisk) -> list[int]:
+    """Return the log's slots, including those of which only segments remain."""
+    return sorted({*slots_in(disk), *(one.slot for one in segment_files(disk).values())})
+
+
 def check_manifests(disk: Disk, local: ReadableDisk | None) -> None:
-    """Check the manifests of all slots, including the slots of which only segments remain."""
-    for slot in sorted({*slots_in(disk), *(one.slot for one in segment_files(disk).values())}):
+    for slot in all_slots(disk):
         check_manifest(disk, local, slot)
+
+
+def repair_manifest(disk: LocalDisk, slot: int) -> None:
+    """Rebuild a manifest that fails `check_manifest`, unless a store or a newer version has written it."""
+    with disk.locked(f"{slot_folder(slot)}/lock"):
+        try:
+            check_manifest(disk, disk, slot)
+        except OutputError as error:
+            if error.expected == FORMAT or disk.size(STORE_MARKER) >= 0:
+                raise
+            from cluster.output.rebuilding import rebuild_manifest  # needs pyarrow
+
+            rebuild_manifest(disk, slot)
 
 
 def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
@@ -54,7 +77,9 @@ def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
             raise
         raise OutputError(f"{error.reason}; {REMEDY}", file=error.file) from error
     files = segment_files(disk, "" if isinstance(disk, LocalDisk) else max(days, default=""))  # a day costs a request
+    extent = read_extent(disk, local, slot)
     manifest = read_newest(disk, slot)  # after the listing, because a writer may be running
+    state, folder = "outdated" if manifest.lines else "missing", f"{disk}/{slot_folder(slot)}"
     starts = {one.first: path for path, one in manifest.segments.items()}
     first_by_day: dict[str, int] = {}
     for path, one in sorted(files.items()):
@@ -68,7 +93,14 @@ def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
             # A power failure can cut a write-ahead file during its seal, but that leaves only one segment per day.
             is_later = first_by_day.setdefault(path.partition("/")[0], one.first) < one.first
             is_unknown = all(file.first > one.first or (is_later and file.next <= one.first) for file in ahead)
+            if one.term == extent.term and not is_unknown:
+                from pyarrow import BufferReader, parquet
+
+                with suppress(OSError, ValueError):  # a segment that is gone or unreadable has no rows to save
+                    rows = parquet.read_metadata(BufferReader(disk.read(path))).num_rows
+                    is_unknown = one.first + rows > extent.appended
         if is_unknown and read_newest(disk, slot) == manifest:
-            state = "outdated" if manifest.lines else "missing"
             reason = f"the manifest is {state}, and segments such as {path} may have the only copy of their rows"
-            raise OutputError(f"{reason}; {REMEDY}", file=f"{disk}/{slot_folder(slot)}")
+            raise OutputError(f"{reason}; {REMEDY}", file=folder)
+    if extent.term > manifest.term or extent.sealed > manifest.next:
+        raise OutputError(f"the manifest is {state}; {REMEDY}", file=folder)

@@ -28,6 +28,8 @@ FORMAT = 3
 FOLDER = "_kittiwake"
 STORE_MARKER = f"{FOLDER}/store"
 """A file that exists if the log's manifests are copies from a PostgreSQL store. It contains the cluster's name."""
+DAMAGED = "damaged-"
+"""The prefix of a damaged file that is kept. An empty one stands for a missing file."""
 LINES_MAX = 4096
 """Number of lines after which the manifest rolls to a new file, which keeps it within a few megabytes."""
 LINES_SLACK = 64

@@ -111,7 +111,7 @@ class _Passing:
 
     def __init__(self, tables: Iterable[pa.Table]) -> None:
         self._tables = tables
-        self.slot = self.first = self.last = 0
+        self.slot = self.first = self.last = self.rows = 0
         self.taken = MemoryTaken()
         self.epochs: tuple[int, int] | None = None
         self.times: tuple[int, int] | None = None
@@ -124,6 +124,7 @@ class _Passing:
             self.last = int(table.column("offset")[-1].as_py())
             self.epochs = _widened(self.epochs, int64s(table.column("epoch")))
             self.times = _widened(self.times, int64s(table.column("time_accepted")))
+            self.rows += len(table)
             self.taken.take(table)
             yield table
 
@@ -142,21 +143,34 @@ def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -
         name: A suffix that distinguishes the file from others with the same first offset.
     """
     passing = _Passing(tables)
-    data, rows = encode_segment(passing)
-    assert passing.epochs is not None, "no rows"
-    assert passing.times is not None, "no rows"
+    data, _ = encode_segment(passing)
     folder = folder_of(day)
     full = f"{passing.slot:05d}-{passing.first:016d}-{name}.parquet"
     write_whole(disk, folder, full, data)
+    return _entry(f"{folder}/{full}", data, passing)
+
+
+def describe_segment(path: str, data: bytes) -> Segment:
+    """Decode a segment's file, and return its manifest entry. Raises pyarrow's errors, which include OSError."""
+    batches = pq.ParquetFile(pa.BufferReader(data)).iter_batches(STEP_ROWS // 4, use_threads=False)
+    passing = _Passing(pa.Table.from_batches([batch]) for batch in batches)
+    for _ in passing:
+        pass
+    return _entry(path, data, passing)
+
+
+def _entry(path: str, data: bytes, passing: _Passing) -> Segment:
+    assert passing.epochs is not None, "no rows"
+    assert passing.times is not None, "no rows"
     return Segment(
-        path=f"{folder}/{full}",
+        path=path,
         slot=passing.slot,
         first=passing.first,
         last=passing.last,
-        rows=rows,
+        rows=passing.rows,
         bytes=len(data),
         checksum=zlib.crc32(data),
-        date=day,
+        date=path.partition("/")[0].removeprefix("date="),
         epoch_first=passing.epochs[0],
         epoch_last=passing.epochs[1],
         time_first_us=passing.times[0],

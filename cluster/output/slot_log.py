@@ -14,6 +14,7 @@ itself, and publishes copies of that manifest for readers (`publishing.py`).
 from __future__ import annotations
 
 import time
+import zlib
 from collections.abc import Iterable
 
 import pyarrow as pa
@@ -22,6 +23,7 @@ from cluster.output.disk import Disk, write_whole
 from cluster.output.errors import FencedError, OutputError
 from cluster.output.identity import ensure_id
 from cluster.output.manifest import (
+    DAMAGED,
     LINES_MAX,
     LINES_SLACK,
     STORE_MARKER,
@@ -102,11 +104,21 @@ class SlotLog:
         line, chain = encode_line(checkpoint, 0)
         name = manifest_name(self.term, roll)
         write_whole(self._manifests, self._folder, name, line)
-        self._name, self._roll = name, roll
+        self._name, self._roll, self._checksum = name, roll, zlib.crc32(line)
         self.manifest.lines, self.manifest.chain, self.manifest.end = 1, chain, len(line)
         for old in self._manifests.names(self._folder):
             if manifest_named(old.removeprefix("_")) is not None and old != name:
                 self._manifests.remove(f"{self._folder}/{old}")
+
+    def repair(self) -> None:
+        """Write the manifest again if its file differs from what was committed, and keep a copy. Raises OSError."""
+        disk, path = self._manifests, f"{self._folder}/{self._name}"
+        with self._locks.locked(self._lock):
+            data = disk.read(path) if disk.size(path) >= 0 else b""
+            is_replaced = (newest(disk.names(self._folder)) or "") > self._name
+            if not is_replaced and zlib.crc32(data[: self.manifest.end]) != self._checksum:
+                write_whole(disk, self._folder, DAMAGED + self._name, data)
+                self._begin(self._roll + 1)
 
     def publish(self) -> None:
         """Make all commits visible to readers. Without a store, they already are. Raises OSError."""
@@ -157,3 +169,4 @@ class SlotLog:
             self.manifest.apply(change)
             self.manifest.chain = chain
             self.manifest.end += len(line)
+            self._checksum = zlib.crc32(line, self._checksum)

@@ -28,8 +28,9 @@ from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.messages.matched import Matched
 from cluster.output.continuity import check_manifest
 from cluster.output.disk import Disk, File, write_whole
+from cluster.output.extent import Extent, is_local, read_extent, this_boot, write_extent
 from cluster.output.loss_guard import LossGuard
-from cluster.output.manifest import STORE_MARKER, Claim, Lost, slot_folder
+from cluster.output.manifest import DAMAGED, FOLDER, STORE_MARKER, Claim, Lost, slot_folder
 from cluster.output.sealing import table_of_rows
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
@@ -119,12 +120,19 @@ class SlotWriter:
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
         self._number = 0
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
-        old = read_wal(local, slot, self.log.manifest.next, skip_marked=True)
+        self._extent = extent = read_extent(disk, local, slot)
+        last = f"{self._folder}/{file_name('wal', extent.term, extent.number)}"
+        if extent.next > self.log.manifest.next:
+            local.append(last).close()  # if the file is missing, sealing an empty one records the loss
+        old = read_wal(local, slot, self.log.manifest.next, skip_marked=True, written=extent.next)
         for found in old:
+            if found.path == last:
+                found.next = max(found.next, extent.next)
             file = local.append(found.path)
             file.sync()  # recovered rows must be as durable as acknowledged ones
             file.close()
         self.next = max([self.log.manifest.next, *(file.next for file in old)])
+        self._synced_next = self.next
         self._names: dict[int, str] = {}
         self._inherited: dict[int, str] = {}  # client ids from the previous writer, for recovered rows only
         for record in read_records(local, slot, "names"):
@@ -159,6 +167,7 @@ class SlotWriter:
         ]
         self._guard = None if is_store else LossGuard(local, self.log)  # a store loses no acknowledged row
         self.tidying = Tidying(self.log, settings or TidySettings())
+        self._record_extent()
 
     def keep_payloads(self, keeps: bool) -> None:
         """Set whether the segments get the original payloads, which write-ahead files always have. Raises OSError.
@@ -256,7 +265,7 @@ class SlotWriter:
     def _sync(self) -> int:
         with self._mutex:
             appended, file, position = self._appended, self._file, self._file.position
-            before, self._unsynced = self._unsynced, []
+            before, self._unsynced, following = self._unsynced, [], self.next
             names = self._names_file if self._names_written else None
             self._names_written = False
         for one in before:
@@ -266,6 +275,7 @@ class SlotWriter:
             names.sync()
         file.sync()
         with self._mutex:
+            self._synced_next = following
             if file is self._file:
                 self._synced = max(self._synced, position)
         return appended
@@ -326,6 +336,7 @@ class SlotWriter:
         sealed = 0
         while self._closed:
             closed = self._closed[0]
+            self._record_extent(durably=True)  # no segment may exceed it
             self._seal(closed, yield_gil)
             with self._mutex:
                 self._closed.popleft()
@@ -335,7 +346,18 @@ class SlotWriter:
             sealed += 1
         if self._guard is not None:
             self._guard.record()
+        self._record_extent()
         return sealed
+
+    def _record_extent(self, *, durably: bool = False) -> None:
+        if is_local(self.log.disk, self._local):
+            manifest, number = self.log.manifest, int(self._path.rpartition("-")[2])
+            ends = manifest.next, self._synced_next, self.next
+            if (extent := Extent(manifest.term, number, *ends, manifest.lost_us, this_boot())) != self._extent:
+                write_extent(self._local, self.slot, extent)
+                self._extent = extent
+            if durably:
+                self._local.sync_folder(FOLDER)
 
     def mark_closed(self) -> None:
         """Save the publisher watermarks of the closed write-ahead files, so that a recovery need not read those files.
@@ -354,13 +376,15 @@ class SlotWriter:
         self._local.sync_folder(self._folder)
 
     def _seal(self, closed: _Closed, yield_gil: Callable[[], None]) -> None:
-        found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
+        try:
+            found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path, closed.next)
+        except FileNotFoundError:
+            found = WalFile(closed.path)
+        kept = f"{self._folder}/{DAMAGED}{closed.path.rpartition('/')[2]}"
         stop = max(closed.next, found.next)
         # An attempt that was ended by a crash or a full disk may have sealed some of the rows already.
         rows = [one for one in found.rows if one.offset >= self.log.manifest.next]
-        lost: list[Lost] = []
-        if found.damaged or found.first > self.log.manifest.next:
-            lost = self._lost(found, stop)
+        lost = self._lost(found, stop, kept)
         if rows or lost or stop > self.log.manifest.next:
             with self._mutex:
                 names = {**self._inherited, **self._names}
@@ -379,8 +403,8 @@ class SlotWriter:
         # The watermarks must be durable before the file is deleted, because it is their only other record.
         if not closed.is_marked:
             self._save_marks(found, closed.finished)
-        if found.damaged:
-            kept = f"{self._folder}/damaged-{closed.path.rpartition('/')[2]}"
+        if found.damaged or any(one.file == kept for one in self.log.manifest.lost):
+            self._local.append(closed.path).close()  # it may be missing
             self._local.rename(closed.path, kept)
         else:
             self._local.remove(closed.path)
@@ -402,9 +426,8 @@ class SlotWriter:
             self._obsolete = []
         self._rewrite_names()
 
-    def _lost(self, file: WalFile, stop: int) -> list[Lost]:
+    def _lost(self, file: WalFile, stop: int, kept: str) -> list[Lost]:
         """Return the offset ranges that are missing from a corrupt write-ahead file."""
-        kept = f"{self._folder}/damaged-{file.path.rpartition('/')[2]}"
         lost: list[Lost] = []
         expected = self.log.manifest.next
         for rows in file.rows:

@@ -1,7 +1,7 @@
 """A read-only integrity check of the matched output, for `kittiwake output verify`.
 
     problem   rows are lost, duplicated, changed or out of order, or a file is unreadable
-    note      a leftover that a running or the next writer cleans up, such as a torn write or a replaced segment
+    note      nothing is lost: rows that wait to be sealed, a torn write, or a file that no manifest lists
 
 Plain Parquet readers count the rows of a segment that no manifest lists. That is a problem if the slot's last writer
 has stopped cleanly, because the slot may never get another one.
@@ -17,10 +17,11 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cluster.output.continuity import check_manifest, segment_files, segment_named
+from cluster.output.continuity import all_slots, check_manifest, segment_named
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OffsetsGoneError, OutputError
-from cluster.output.manifest import STORE_MARKER, Segment, read_newest, slot_folder, slots_in
+from cluster.output.extent import read_extent
+from cluster.output.manifest import DAMAGED, STORE_MARKER, Segment, read_newest, slot_folder
 from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log
 from cluster.output.rows import int64s
@@ -30,7 +31,7 @@ from cluster.output.write_ahead import file_named, read_wal
 
 class Finding(NamedTuple):
     problem: bool
-    """True if data is lost, duplicated or corrupt, False for leftovers that a writer cleans up."""
+    """True if data is lost, duplicated or corrupt, False for a note."""
     slot: int
     file: str
     """The affected file, or empty if the finding concerns an exit point's whole log."""
@@ -62,7 +63,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
     listed: set[str] = set()
     # With a store, the writers' files are not in a local folder.
     write_ahead = None if isinstance(local or disk, LocalDisk) and disk.size(STORE_MARKER) >= 0 else local or disk
-    for slot in sorted({*slots_in(disk), *(one.slot for one in segment_files(disk).values())}):
+    for slot in all_slots(disk):
         try:
             check_manifest(disk, write_ahead, slot)
             log.refresh_slot(slot)
@@ -242,7 +243,11 @@ def _has_stopped(local: ReadableDisk, slot: int) -> bool:
 
 def _check_write_ahead(local: ReadableDisk, log: Log) -> Iterator[Finding]:
     for slot, there in log.slots().items():
-        for file in read_wal(local, slot, there.next):
+        written = read_extent(log.disk, local, slot).next
+        files = read_wal(local, slot, there.next, written=written)
+        if written > (end := max([read_newest(log.disk, slot).next, *(file.next for file in files)])):
+            yield Finding(True, slot, "", f"the write-ahead files lack the offsets {end} to {written - 1}")
+        for file in files:
             waiting = sum(one.matched.rows for one in file.rows if one.offset >= there.next)
             for begin, end in file.damaged:
                 yield Finding(True, slot, file.path, f"bytes {begin} to {end} are damaged")
@@ -251,5 +256,6 @@ def _check_write_ahead(local: ReadableDisk, log: Log) -> Iterator[Finding]:
             if waiting:
                 yield Finding(False, slot, file.path, f"{waiting} rows wait to be sealed")
         for name in local.names(slot_folder(slot)):
-            if name.startswith("damaged-"):
-                yield Finding(True, slot, f"{slot_folder(slot)}/{name}", "is a damaged write-ahead file")
+            if name.startswith(DAMAGED):
+                kind = "manifest, which has been rebuilt" if "manifest" in name else "write-ahead file"
+                yield Finding(True, slot, f"{slot_folder(slot)}/{name}", f"is a damaged {kind}")

@@ -8,7 +8,8 @@
 
 A record is `MAGIC length crc body`, with little-endian uint32 fields, a msgpack body, and a CRC-32 of length and body.
 Each Rows record stores how much of its file had been synced. An invalid record before that position is corruption. An
-invalid record after it is a torn write that was never acknowledged, and the rest of the file is discarded.
+invalid record after it is a torn write that was never acknowledged, and the rest of the file is discarded. The rows
+below the offset `written`, which `extent.py` provides, count as synced.
 
 Each writer of a slot has a higher term than its predecessor, and its first file states the offset at which it
 continues. Rows from earlier terms at or after that offset came from a superseded writer, and are discarded.
@@ -29,6 +30,7 @@ from cluster.exit_point.marks import WrittenMarks
 from cluster.messages.matched import Matched
 from cluster.output.disk import ReadableDisk
 from cluster.output.errors import OutputError
+from cluster.output.extent import read_extent
 from cluster.output.manifest import read_newest, slot_folder, slots_in
 
 MAGIC = b"\xabKW\x01"
@@ -107,7 +109,7 @@ class Scan:
     """The byte position of an incomplete write at the file's end, which is discarded, or None."""
 
 
-def scan(data: bytes, *, each_synced: bool = False) -> Scan:
+def scan(data: bytes, *, each_synced: bool = False, written: int = 0) -> Scan:
     """Extract the valid records from arbitrary bytes. `each_synced` means the writer synced after every record."""
     found = Scan()
     gaps: list[tuple[int, int]] = []
@@ -123,7 +125,8 @@ def scan(data: bytes, *, each_synced: bool = False) -> Scan:
                 break
         found.whole.append(place)
         position = place.end
-    synced = max((one.record.synced for one in found.whole if isinstance(one.record, Rows)), default=0)
+    rows = ((one.end, one.record) for one in found.whole if isinstance(one.record, Rows))
+    synced = max((end if record.offset < written else record.synced for end, record in rows), default=0)
     if each_synced and found.whole:
         synced = found.whole[-1].begin
     for begin, end in gaps:
@@ -195,7 +198,9 @@ def marked_files(folder: str, names: list[str]) -> list[str]:
     return [f"{folder}/{name}" for name in names if _MARKED + name in present]
 
 
-def read_wal(disk: ReadableDisk, slot: int, sealed: int, *, skip_marked: bool = False) -> list[WalFile]:
+def read_wal(
+    disk: ReadableDisk, slot: int, sealed: int, *, skip_marked: bool = False, written: int = 0
+) -> list[WalFile]:
     """Recover an exit point's write-ahead files in offset order, skipping files that are deleted meanwhile.
 
     `sealed` is the first offset that is not yet in a segment. `skip_marked` omits the files whose watermarks are saved.
@@ -209,7 +214,7 @@ def read_wal(disk: ReadableDisk, slot: int, sealed: int, *, skip_marked: bool = 
         if parts is None or parts[0] != "wal" or path in skipped:
             continue
         try:
-            files.append(read_wal_file(disk, slot, path))
+            files.append(read_wal_file(disk, slot, path, written))
         except FileNotFoundError:
             continue
     # A later file's first offset invalidates the rows of earlier files from that offset on.
@@ -222,11 +227,11 @@ def read_wal(disk: ReadableDisk, slot: int, sealed: int, *, skip_marked: bool = 
             file.first, file.next = min(file.first, stop), min(file.next, stop)
         if file.first >= 0:
             stop = file.first if stop is None else min(stop, file.first)
-    _discard_after_tear(files, sealed)
+    _discard_after_tear(files, sealed, written)
     return files
 
 
-def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
+def _discard_after_tear(files: list[WalFile], sealed: int, written: int) -> None:
     """Discard the write-ahead files that follow a torn write.
 
     Files are synced in order, so the rows in those files were never acknowledged. If a later file was synced, the gap
@@ -237,7 +242,7 @@ def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
         if file.first < 0:
             continue
         if end is not None and file.first > max(end, sealed):
-            promised = any(rows.synced for later in files[at:] for rows in later.rows)
+            promised = file.first <= written or any(rows.synced for later in files[at:] for rows in later.rows)
             if not promised:
                 file.discarded += sum(rows.matched.rows for rows in file.rows)
                 file.rows = []
@@ -245,7 +250,7 @@ def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
         end = file.next
 
 
-def read_wal_file(disk: ReadableDisk, slot: int, path: str) -> WalFile:
+def read_wal_file(disk: ReadableDisk, slot: int, path: str, written: int = 0) -> WalFile:
     """Read one write-ahead file, without checking whether a later writer has superseded its rows.
 
     Raises:
@@ -253,7 +258,7 @@ def read_wal_file(disk: ReadableDisk, slot: int, path: str) -> WalFile:
     """
     file = WalFile(path, first=-1)
     data = disk.read(path)
-    found = scan(data)
+    found = scan(data, written=written)
     file.damaged = found.damaged
     file.torn = 0 if found.torn is None else len(data) - found.torn
     for _, _, record in found.whole:
@@ -311,6 +316,7 @@ def read_marks(disk: ReadableDisk, segments: ReadableDisk | None = None) -> Writ
     marks = WrittenMarks()
     for slot in slots_in(disk):
         # Read the write-ahead files before the marks, because a file's marks are saved before it is deleted.
-        files = read_wal(disk, slot, read_newest(segments or disk, slot).next, skip_marked=True)
+        written = read_extent(segments or disk, disk, slot).next
+        files = read_wal(disk, slot, read_newest(segments or disk, slot).next, skip_marked=True, written=written)
         marks.merge(marks_in(files, read_records(disk, slot, "marks")))
     return marks

@@ -312,7 +312,7 @@ groups:
           description: >-
             New rows are not written, and publishers that use ack="stored" get OverloadedError. Free space on the disk
             of the output, or shorten its retention. With a store, no rows are dropped: publishers wait until object
-            storage is available again.
+            storage is available again. Publishers also wait for the rows that a sink needs.
       # Writers start to wait at the first write that fails for lack of space.
       - alert: KittiwakeDiskFull
         expr: max by (cluster) (kittiwake_disk_full) == 1

@@ -1,4 +1,4 @@
-"""A missing or outdated manifest is reported, and costs no segment."""
+"""A damaged, missing or outdated file is reported, and costs no sound row."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 
 from actors.backup.output import OutputCopy
-from actors.storage.damage import damaged_files, replace_damaged_state
 from actors.storage.output_lock import join_output
-from cluster.output.continuity import REMEDY
+from cluster.output import extent, scrubbing
+from cluster.output.continuity import REMEDY, repair_manifest
 from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import ObjectStorageError, OutputError
-from cluster.output.manifest import Claim, slot_folder
+from cluster.output.manifest import Claim, Manifest, slot_folder
+from cluster.output.reader import open_log
+from cluster.output.scrubbing import Scrubber
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.verify import verify
 from tests.support.output.commands import kittiwake, settings
@@ -68,11 +70,9 @@ def damaged(request: pytest.FixtureRequest, disk: LocalDisk) -> LocalDisk:
     return disk
 
 
-def test_no_start_or_command_deletes_a_segment(damaged, tmp_path):
+def test_no_writer_or_command_deletes_a_segment(damaged):
     before = segments(damaged.root)
     for _ in range(3):
-        with pytest.raises(OutputError, match=REMEDY):
-            join_output(settings(tmp_path))
         with pytest.raises(OutputError, match=REMEDY):
             start(damaged)
         kittiwake("compact", damaged.root, "--grace", "0s")
@@ -81,12 +81,89 @@ def test_no_start_or_command_deletes_a_segment(damaged, tmp_path):
     assert segments(damaged.root) == before
 
 
-def test_an_edge_moves_the_output_aside(damaged, tmp_path):
-    before = segments(damaged.root)
-    replace_damaged_state(tmp_path, damaged.root)
-    assert [segments(one) for one in damaged_files(tmp_path)] == [before]
-    seal(start(damaged)).close()
-    assert verify(damaged) == (3, 1, [])
+def findings(writer: SlotWriter) -> dict[str, str]:
+    found = Scrubber(writer.log.disk).step(writer.log.manifest, 0)
+    return {Path(path).name: text for path, text in found}
+
+
+def numbers(disk: LocalDisk) -> list[int]:
+    log = open_log(disk.root)
+    return [n for one in log.segments() for n in log.read(one).column("sequence").to_pylist()]
+
+
+def test_a_starting_broker_rebuilds_the_manifest_and_reports_it(damaged, tmp_path):
+    join_output(settings(tmp_path)).close()
+    writer = seal(start(damaged))
+    writer.tidying.finish()
+    assert [name[:8] for name in findings(writer)] == ["manifest"]
+    assert numbers(damaged) == list(range(1, max(writer.next, 9) + 1))
+    assert (len(verify(damaged).problems), writer.log.manifest.lost_us) == (1, 0)
+
+
+def test_a_rebuild_keeps_replaced_and_unreadable_segments_and_records_the_gap(disk):
+    writer = seal(seal(start(disk)))
+    writer.tidying.step(0, everything=True)
+    seal(writer).close()
+    max(disk.root.glob("date=*/*")).write_bytes(b"PAR1")
+    manifest_in(disk).unlink()
+    repair_manifest(disk, 0)
+    (writer := start(disk)).tidying.finish()
+    assert (numbers(disk), len(segments(disk.root)), writer.next) == ([1, 2, 3, 4, 5, 6], 4, 9)
+    assert writer.log.manifest.lost_us
+
+
+def harm(path: Path, how: str) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data[: {"flipped": len(data), "halved": len(data) // 2}.get(how, 0)])
+    if how == "deleted":
+        path.unlink()
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize(("how", "left"), [("flipped", [1, 7]), ("halved", [1]), ("emptied", []), ("deleted", [])])
+def test_damage_to_unsynced_rows_is_reported_and_spares_the_others(disk, how, left, is_running):
+    writer = start(disk)
+    writer.append([matched(1), matched(4), matched(7)], 1)
+    writer.seal_all()
+    harm(path := next(disk.root.rglob("wal-*")), how)
+    assert verify(disk).problems
+    writer = writer if is_running else start(disk)
+    writer.rotate()
+    writer.seal_all()
+    assert numbers(disk)[::3] == left
+    assert f"{9 - 3 * len(left)} rows" in findings(writer)[path.name]
+
+
+@pytest.mark.parametrize("cause", ["a crash", "a power failure", "damage after a sync"])
+def test_a_torn_tail_is_no_damage(disk, cause, monkeypatch):
+    writer = start(disk)
+    writer.append([matched(1)], 1)
+    if cause == "damage after a sync":
+        writer.sync()
+    if cause != "a crash":
+        writer.seal_all()
+        monkeypatch.setattr(extent, "boot_id", lambda: "the next boot")
+    harm(next(disk.root.rglob("wal-*")), "halved")
+    assert bool(findings(seal(start(disk)))) == (cause == "damage after a sync")
+
+
+@pytest.mark.parametrize("how", ["flipped", "halved", "emptied", "deleted"])
+@pytest.mark.parametrize("kind", ["manifest-*", "*.parquet"])
+def test_a_running_writer_finds_damage_and_continues(disk, kind, how):
+    writer = seal(start(disk))
+    assert not findings(writer)
+    harm(path := next(disk.root.rglob(kind)), how)
+    writer.log.repair()
+    assert list(findings(seal(writer))) == [path.name]
+
+
+def test_a_step_reads_a_bounded_amount_and_covers_logs_without_a_writer(disk, monkeypatch):
+    monkeypatch.setattr(scrubbing, "STEP_BYTES", 1)
+    seal(seal(start(disk))).close()
+    harm(min(disk.root.glob("date=*/*")), "flipped")
+    scrubber = Scrubber(disk)
+    assert [len(list(scrubber.step(Manifest(slot=1), 0))) for _ in range(3)] == [0, 1, 0]
 
 
 def test_a_remote_log_continues_once_its_manifest_is_back(disk):
@@ -106,6 +183,7 @@ def test_a_write_ahead_file_without_a_manifest_is_not_overwritten(disk):
     writer.append([matched(1)], 1)
     writer.close()
     manifest_in(disk).unlink()
+    next(disk.root.rglob("written-*")).unlink()  # as in a log of an earlier release
     start(disk).close()
     seal(start(disk)).close()
     assert verify(disk) == (6, 2, [])
@@ -141,11 +219,12 @@ def test_other_files_beside_the_segments_are_kept(disk):
     assert (len(segments(disk.root)), verify(disk).problems) == (4, [])
 
 
-def test_an_old_write_ahead_file_does_not_excuse_the_later_segments(disk, tmp_path):
+@pytest.mark.parametrize("restored", [slot_folder(0), "_kittiwake"])
+def test_an_old_write_ahead_file_does_not_excuse_a_longer_segment(disk, tmp_path, restored):
     writer = start(disk)
     writer.append([matched(1)], 1)
-    shutil.copytree(folder := disk.root / slot_folder(0), tmp_path / "copy")
-    seal(seal(writer)).close()
+    shutil.copytree(folder := disk.root / restored, tmp_path / "copy")
+    seal(writer).close()
     shutil.rmtree(folder)
     shutil.copytree(tmp_path / "copy", folder)
     with pytest.raises(OutputError, match="the manifest is outdated"):

@@ -1,0 +1,48 @@
+"""Replaces a local log's damaged, missing or outdated manifest with one that lists the segments on disk.
+
+Of two segments with common offsets, the later one is the result of a compaction or of a repeated seal, so it is listed.
+The other one is renamed, like an unreadable one: nothing is deleted. Checksums come from the readable lines of the old
+manifest, and otherwise from the files as they are.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+import pyarrow as pa
+
+from cluster.output.continuity import segment_files
+from cluster.output.disk import LocalDisk, write_whole
+from cluster.output.errors import OutputError
+from cluster.output.extent import read_extent
+from cluster.output.manifest import DAMAGED, Manifest, Segment, encode_line, manifest_name, newest, read_on, slot_folder
+from cluster.output.segments import describe_segment
+
+
+def rebuild_manifest(disk: LocalDisk, slot: int) -> None:
+    """Write a new manifest, and keep a copy of the old one. The caller holds the slot's lock. Raises OSError."""
+    folder, extent, old = slot_folder(slot), read_extent(disk, disk, slot), Manifest(inherited=None)
+    name = newest(disk.names(folder))
+    data = b"" if name is None else disk.read(f"{folder}/{name}")
+    with suppress(OutputError):
+        read_on(old, data, "")
+    files = {path: one for path, one in segment_files(disk).items() if one.slot == slot}
+    term = max(extent.term, int(name.split("-")[1]) if name else 0, *(one.term for one in files.values()))
+    write_whole(disk, folder, DAMAGED + (name or manifest_name(term, 0)), data)
+    listed: list[Segment] = []
+    for path in sorted(files, key=lambda path: (files[path].term, files[path].number), reverse=True):
+        with suppress(pa.ArrowException, OSError):
+            new = old.segments.get(path) or describe_segment(path, disk.read(path))
+            if not any(one.date == new.date and one.first <= new.last and new.first <= one.last for one in listed):
+                listed.append(new)
+                continue
+        disk.rename(path, path.replace("/", f"/_{DAMAGED}"))
+    now_us, end = time.time_ns() // 1000, max(extent.sealed, old.next, *(one.last + 1 for one in listed))
+    first = min((one.first for one in listed), default=end)
+    is_complete = (extent.term, extent.sealed) == (term, end) and sum(one.rows for one in listed) == end - first
+    manifest = Manifest(slot, term + 1, old.claim, first, end, expired=first, inherited=old.inherited, lost=old.lost)
+    manifest.segments = {one.path: one for one in listed}
+    manifest.expired_us = min((one.time_first_us for one in listed), default=now_us) if first else 0
+    manifest.lost_us = extent.lost_us if is_complete else now_us
+    write_whole(disk, folder, manifest_name(manifest.term, 0), encode_line(manifest.checkpoint(), 0)[0])

@@ -1,0 +1,80 @@
+"""Finds damaged files in a local log while it is being written, with a bounded amount of reading per step.
+
+Each step compares every segment's size and modification time, and verifies the checksum of a changed file at once. The
+other files are verified once a day, newest first. A damaged segment stays in the manifest, so readers report its gap,
+and a sound copy repairs it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from cluster.helpers.timestamps import iso_text
+from cluster.output.adopting import left_behind
+from cluster.output.continuity import REMEDY, check_manifest
+from cluster.output.decoding import checked_bytes
+from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
+from cluster.output.extent import read_extent
+from cluster.output.manifest import DAMAGED, Manifest, Segment, read_newest, slot_folder, slots_in
+
+STEP_BYTES = 16 << 20
+AGAIN_S = 86_400.0
+
+
+class Scrubber:
+    """Checks the log of one exit point, and the logs that have no writer."""
+
+    def __init__(self, disk: LocalDisk) -> None:
+        self._disk = disk
+        self._verified: dict[str, tuple[int, float]] = {}
+        """By path, the file's modification time when it was last read, and when to read it again."""
+
+    def step(self, own: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
+        """Yield the path of each damaged file, with the effect and the next step. Findings may be repeated."""
+        disk, manifests = self._disk, [own]
+        for slot in slots_in(disk):
+            extent = read_extent(disk, disk, slot)
+            if slot != own.slot and not left_behind(disk, slot):
+                try:
+                    check_manifest(disk, disk, slot)
+                    manifests.append(read_newest(disk, slot))
+                    if (missing := extent.next - manifests[-1].next) > 0:
+                        yield slot_folder(slot), f"lacks a write-ahead file: {missing:,} rows are lost"
+                except OutputError as error:
+                    yield slot_folder(slot), f"is damaged: {error.reason.replace(REMEDY, 'a restart rebuilds it')}"
+        for manifest in manifests:
+            yield from self._kept_files(manifest)
+        yield from self._segments([one for manifest in manifests for one in manifest.segments.values()], now_s)
+
+    def _kept_files(self, manifest: Manifest) -> Iterator[tuple[str, str]]:
+        """Describe the files that were set aside, possibly by a command that could not report them."""
+        folder = slot_folder(manifest.slot)
+        for name in self._disk.names(folder):
+            if name.startswith(DAMAGED):
+                rows = sum(one.last + 1 - one.first for one in manifest.lost if one.file == f"{folder}/{name}")
+                effect = "it has been rebuilt" if "manifest" in name else f"{rows:,} rows in it or before it are lost"
+                advice = f"run `kittiwake output verify`, and then delete its copy {name}"
+                yield f"{folder}/{name.removeprefix(DAMAGED)}", f"was damaged, missing or outdated: {effect}; {advice}"
+
+    def _segments(self, segments: list[Segment], now_s: float) -> Iterator[tuple[str, str]]:
+        former, self._verified, budget = self._verified, {}, STEP_BYTES
+        for one in sorted(segments, key=lambda one: -one.time_last_us):
+            try:
+                stat = (self._disk.root / one.path).stat()
+                modified_ns, size = stat.st_mtime_ns, stat.st_size
+            except OSError:
+                modified_ns = size = -1
+            known = modified_ns if size == one.bytes else 0, -math.inf
+            known_ns, due_s = self._verified[one.path] = former.get(one.path, known)
+            if known_ns == modified_ns and (now_s < due_s or budget <= 0):
+                continue
+            self._verified[one.path] = modified_ns, now_s + AGAIN_S
+            budget -= size
+            try:
+                checked_bytes(self._disk, one)
+            except (OutputError, OSError):
+                if one.path in read_newest(self._disk, one.slot).segments:  # or another process has compacted it
+                    rows = f"{one.rows:,} rows from {iso_text(one.time_first_us)} to {iso_text(one.time_last_us)}"
+                    yield one.path, f"is damaged or missing: readers lack {rows}; copy the file from a backup"
