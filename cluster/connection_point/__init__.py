@@ -11,7 +11,8 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     channel            reliable, ordered messages to other connection points
     records            the data classes for connections and sessions
     journal            batches disk writes, and defers actions until they are durable
-    state/             the clock, the views, the client table, the output buffer and the counters
+    notes              stored records about unacknowledged publications
+    state/             the clock, the views, the client table, the output buffer with its gate, and the counters
 
     clients/           connections, fair scheduling, authentication and login
     mqtt/              MQTT clients and their persistent sessions

@@ -50,7 +50,8 @@ class ClientRequests:
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             # Only durable sessions are copied to another connection point, and the copy would miss this change.
-            if session is not None and session.durable is not None and parts.client_departure.session_sender.underway:
+            is_durable = session is not None and session.durable is not None
+            if is_durable and (parts.client_departure.session_sender.underway or parts.changes.is_gate_full):
                 return True
             if self._membership.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True

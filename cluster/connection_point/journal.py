@@ -1,8 +1,8 @@
 """Batches a connection point's disk writes, and defers actions until those writes are durable.
 
 The state machine does no I/O. It returns a Store instruction with a numbered batch and continues. The shell reports
-Stored once that batch and all earlier ones are on disk. Some messages must wait until then: Delivered to an exit point,
-Done and Welcome to a client, and a durable session's notifications. They are registered as callbacks on their batch.
+Stored once that batch and all earlier ones are on disk. Until then, a write keeps the output gate closed
+(`state/output_gate.py`). The frequent writes do not, and what depends on them is a callback on their batch.
 
 A batch contains the writes of one round. A changed durable session is asked for its writes once per round, however
 often it changed (`durable/`). Valid publications are written individually (`valid/valid.py`).
@@ -227,6 +227,19 @@ OfSession = (
 OfValid = SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal
 Write = OfSession | OfValid | Took | RemovePublisher | SaveListening | SaveBirth | DeadLetter
 
+UNGATED: frozenset[type] = frozenset({
+    # Queues, rule state and watermarks change with every delivery. The publication's acknowledgement and the
+    # notification wait for them. A request that changes such state calls `close_gate`.
+    SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveFold, SaveMark, Took, DeadLetter,
+    # The publisher's acknowledgement waits for these. Live delivery does not, so that it continues on a full disk.
+    SaveValid, RemoveValid, SaveWithdrawal,
+    # Undoing these restores a record that is no longer needed, or delays a timer.
+    ForgetMarks, RemovePublisher, RemoveWithdrawal, SaveListening,
+    # Sparkplug births have QoS 0, and a node repeats its birth when a crash has disconnected it.
+    SaveBirth,
+})  # fmt: skip
+"""The writes that leave the output gate open."""
+
 
 class SavedSession(NamedTuple):
     """A durable session as read from disk."""
@@ -284,6 +297,10 @@ class Journal:
         """Why the oldest pending batch cannot be written (see `WritesWait`), or "" if nothing prevents it."""
         self.is_due = False
         """Whether the next `take` closes the current batch."""
+        self.gate_batch = 0
+        """The batch until which the output gate is closed, or 0 if it is open."""
+        self.gated: dict[int, int] = {}
+        """The same for each session that has closed the gate, by the session's number."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._changed_quietly: dict[Journalled, None] = {}
@@ -305,18 +322,28 @@ class Journal:
 
     @property
     def has_callbacks(self) -> bool:
-        """Whether a callback waits for the current batch, and that batch is due."""
-        return self.is_due and bool(self._actions)
+        """Whether a callback waits for the current batch, and that batch can be written now."""
+        return self.is_due and not self.waits_for and bool(self._actions)
 
-    @property
-    def is_backlogged(self) -> bool:
-        """Whether the current batch has reached BACKLOG while an earlier batch waits for the store."""
-        return bool(self.waits_for) and len(self._writes) + len(self._actions) >= BACKLOG
+    def is_backlogged(self, held: int = 0) -> bool:
+        """Return whether a batch waits for the store, and the next one and `held` instructions have reached BACKLOG."""
+        return bool(self.waits_for) and len(self._writes) + len(self._actions) + held >= BACKLOG
 
     def write(self, write: Write) -> None:
         """Add a write to the current batch."""
         self._writes.append(write)
         self.is_due = True
+        if type(write) not in UNGATED:
+            self.close_gate(getattr(write, "session", None))
+
+    def close_gate(self, session: int | None = None) -> None:
+        """Close the output gate until the current batch is on disk, also for the client of this session."""
+        self.is_due = True
+        if self.gate_batch != self.present:
+            self.gate_batch = self.present
+            self.then(lambda: None)  # the batch must be written even if it is empty
+        if session is not None:
+            self.gated[session] = self.present
 
     def changed(self, one: Journalled, *, can_wait: bool = False) -> None:
         """Mark an object as changed, so that its writes are gathered into the current batch.
@@ -402,4 +429,7 @@ class Journal:
             while self._due:
                 self._due[0]()
                 self._due.popleft()
+        if self.gate_batch:
+            self.gated = {session: number for session, number in self.gated.items() if number > upto}
+            self.gate_batch = self.gate_batch if self.gate_batch > upto else 0
         return list(touched)

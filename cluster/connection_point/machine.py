@@ -164,8 +164,9 @@ class ConnectionPoint:
             case ClientReads():
                 self._read(event.reads)
             case Tick(now_ms, stalled_ms):
-                # The rules must learn of a stall of this process before the tick fires their timers.
+                # A stall of this process must be known before the tick fires the timers.
                 if stalled_ms:
+                    parts.connections.stalled(stalled_ms)
                     parts.folds.stalled(1000 * stalled_ms)
                 self._tick(now_ms)
             case ClientConnected():

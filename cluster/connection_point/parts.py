@@ -80,7 +80,9 @@ class Parts:
         clock = self.clock = Clock()
         membership = self.membership = Membership(slot)
         table = self.table = ClientTable()
-        out = self.out = Output(table)
+        resident_sessions = self.resident_sessions = ResidentSessions(config)
+        journal = self.journal = resident_sessions.journal
+        out = self.out = Output(table, journal)
         channel = self.channel = PeerChannel(incarnation, clock, membership, out)
         counters = self.counters = new_counters()
         gate = self.gate = Gate(key)
@@ -100,8 +102,6 @@ class Parts:
         """Request times of recently confirmed subscription changes, in microseconds since 1970, for latency metrics."""
 
         # Persistent state.
-        resident_sessions = self.resident_sessions = ResidentSessions(config)
-        journal = self.journal = resident_sessions.journal
         self.payloads = payload_reader(config)
         folds = self.folds = Folds(
             clock=clock,
@@ -159,6 +159,7 @@ class Parts:
             out=out,
             incarnation=incarnation,
             forwarder=forwarder,
+            journal=journal,
             on_change=interest.subscription_changed,
             on_uplink=validity.replacing.watch,
         )
@@ -327,7 +328,6 @@ class Parts:
             limits=receive_permissions.limits,
             changes=changes,
             barrier=self.barrier,
-            journal=journal,
             validity=validity,
             filter_work=self.filter_work,
             filter_parsing=parsing,
@@ -345,7 +345,6 @@ class Parts:
             public_conditions=self.public_conditions,
             answered=self.answered,
             changes=changes,
-            journal=journal,
             durable_sessions=durable_sessions,
             receive_permissions=receive_permissions,
             client_departure=departure,

@@ -19,6 +19,7 @@ from cluster.connection_point.publishing.publish_permissions import RefusedPubli
 from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.subscribing.filter_quota import HeldFilters
+from cluster.connection_point.valid.in_flight import RecentValues
 from cluster.connection_point.valid.initial import Initial
 from cluster.folding.subscription import plain_filter
 from cluster.helpers.empty import NO_DICT, NO_LIST, NO_SET
@@ -145,7 +146,7 @@ class PendingChange:
     message: SubscriptionChange
     connection: int | None = None
     journal_batch: int = 0
-    """The journal batch that contains the change, for a durable session."""
+    """The journal batch for which the change waits at the output gate, or 0."""
     asked_us: int = 0
     warning: str = ""
     refusal: frames.Refused | None = None
@@ -192,6 +193,7 @@ class ClientPublications:
     refused: RefusedPublications = field(default_factory=RefusedPublications)
     kept_any: bool = False
     """The client has published with `valid_for`, so its acknowledgements may have to wait for the disk."""
+    recent_values: RecentValues | None = None
     not_kept: list[tuple[int, str]] = field(default_factory=list)
     """(sequence, reason) of publications that could not be retained, until their acknowledgement is sent."""
     settled_in: int = 0

@@ -30,6 +30,8 @@ class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: int = 0
     is_final: bool = False
     """Whether the publisher can no longer retransmit this publication, which then needs no deduplication."""
+    older: list[int] = []
+    """The sequences of the publisher's earlier values for the key that may still arrive live."""
 
 
 class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):

@@ -420,6 +420,11 @@ class MqttConnection:
             text = f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet"
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
 
+    def stalled(self, stalled_ms: int) -> None:
+        """Extend both timeouts by the time for which this process did not run."""
+        if self._heard is not None and self._heard.now_ms:
+            self._heard = TickTime(self._heard.now_ms + stalled_ms)
+
     def has_no_deadline(self, until_ms: int) -> bool:
         """Return whether the connection is idle and its keep-alive cannot expire before `until_ms`."""
         if not self._is_idle or self.login.connect is None or self._heard is None:

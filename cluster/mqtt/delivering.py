@@ -37,6 +37,7 @@ RECEIVE_WINDOW = 1000
 """Maximum number of notifications in flight from the connection point to one MQTT connection."""
 
 _SHARED_RULE = PUBLISHER_PREFIX + SHARED_PREFIX
+_SKIPPED = "messages skipped", "they have QoS 0 (at most once), and may have been sent on the previous connection"
 
 _attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None])
 
@@ -208,6 +209,10 @@ class Delivering:
         packets = {}
         for name, matching in self._copies(publisher, topic, numbers, position).items():
             qos = min(content.qos, max(held.options.qos for held in matching))
+            if mark & REDELIVERED and not qos and not self._exchanges.has_begun(position, name):
+                if _SKIPPED not in self._link.to_log:
+                    self._link.log(*_SKIPPED)
+                continue
             packets[name] = PublishPacket(
                 matching[0].asked.echo + topic,
                 content.payload,

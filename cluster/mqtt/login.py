@@ -251,7 +251,9 @@ class MqttLogin:
             assigned_client_identifier=self._assigned or None,
             session_expiry_interval=self._expiry_s if self._expiry_s != self._asked_expiry_s else None,
         )
-        if not self._link.write(ConnackPacket(present, Reason.SUCCESS, properties)):
+        # Session Present is MQTT's only way to report a gap. What is left of the queue is still delivered.
+        is_whole = present and not self._identifiers.has_gap
+        if not self._link.write(ConnackPacket(is_whole, Reason.SUCCESS, properties)):
             self._link.log("connection refused", "CONNACK exceeds the client's Maximum Packet Size")
             self._link.is_over = True
         elif self.is_persistent:

@@ -724,7 +724,8 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     newer notifications with the same key replaced them. `quota`: the durable session's disk quota was full.
     `max_deliver`: they reached the delivery limit and went to the dead-letter file. `rejected`: the client made them
     dead letters. `closed`: the client closed their durable subscription.
-    `incomplete`: a subscription with `partial` has skipped this many gaps in the stored past.
+    `incomplete`: a subscription with `partial` has skipped this many gaps in the stored past. `damaged`: a damaged file
+    may have left a gap of unknown size, which counts as one.
     """
     notifications: int
     """How many notifications were dropped."""
@@ -1008,6 +1009,8 @@ class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
     """Whether the session ended with its last connection, so that this connection must make a clean start."""
     closed: dict[int, str] = {}
     """The stored filters, by number, of closed subscriptions whose unacknowledged messages will be redelivered."""
+    has_gap: bool = False
+    """Whether a damaged file may have lost a part of the session."""
 
 
 ClientFrame = (

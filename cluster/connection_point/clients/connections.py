@@ -266,6 +266,24 @@ class Connections:
             connection.partial_ms = None if connection.partial_ms is None else now_ms
             connection.full_ms = None if connection.full_ms is None else now_ms
 
+    def stalled(self, stalled_ms: int) -> None:
+        """Extend the clients' deadlines by the time for which this process did not run, and so could not serve them."""
+        for endpoint in self.sockets.values():
+            endpoint.stalled(stalled_ms)
+        for connection in self._table.connections.values():
+            connection.heard_ms += stalled_ms
+            if connection.session is None:
+                connection.since_ms += stalled_ms
+            if connection.partial_ms is not None:
+                connection.partial_ms += stalled_ms
+            if connection.full_ms is not None:
+                connection.full_ms += stalled_ms
+        for session in self._table.sessions.values():
+            if session.stalled_ms is not None:
+                session.stalled_ms += stalled_ms
+            if session.durable is not None and session.durable.detached_ms is not None:
+                session.durable.detached_ms += stalled_ms  # its expiry and its will's delay
+
     def _stall_ms(self, session: Session) -> int:
         """Return how long a slow subscriber may block publishers before it is disconnected."""
         own = session.permission.limits.stall_ms

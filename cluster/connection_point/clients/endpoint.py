@@ -89,5 +89,8 @@ class SocketEndpoint(ClientEndpoint):
     def disconnected(self) -> None:
         """Handle the loss of the socket."""
 
+    def stalled(self, stalled_ms: int) -> None:
+        """Extend the endpoint's own deadlines by the time for which this process did not run."""
+
     def set_full(self, full: bool) -> None:
         """Handle the socket's write buffer filling up or draining."""

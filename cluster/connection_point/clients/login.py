@@ -168,6 +168,8 @@ class Login:
                 raise Refusal("durable", f"max_deliver is {hello.max_deliver}")
             if self._client_departure.session_sender.settled:
                 raise Refusal("unavailable", "the durable sessions of this connection point are about to move")
+            if self._resident_sessions.journal.is_backlogged(self._out.held):
+                raise Refusal("unavailable", "durable sessions are waiting for disk space or for the store")
             if (resident := self._resident_sessions.find(hello.client_id)) is not None:
                 self._durable_sessions.end_orphans([resident])
             if self._resident_sessions.find(hello.client_id) is None:
@@ -202,8 +204,6 @@ class Login:
             self._resident_sessions.refused += 1
             limit, setting = self._durable.session_limit
             raise Refusal("durable", f"{limit} durable sessions live here, the limit ({setting})")
-        if hello.durable and self._resident_sessions.journal.is_backlogged:
-            raise Refusal("unavailable", "durable sessions are waiting for disk space or for the store")
         if older is not None:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.endpoint.discards_durable_session:

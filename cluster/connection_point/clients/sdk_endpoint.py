@@ -185,6 +185,9 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         if message.ended:
             self._close_socket()
 
+    def stalled(self, stalled_ms: int) -> None:
+        self._home_heard_ms += self._home_heard_ms and stalled_ms
+
     def _tick(self) -> None:
         """Disconnect the client if its home is silent. Otherwise ping it, unless it got data in this interval."""
         now_ms, ping_ms = self._clock.now_ms, self._connections.ping_ms

@@ -93,6 +93,8 @@ class NotificationIntake:
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
+                if number in self._journal.gated:  # a crash would restore the ended session, without these
+                    self._tokens.hold_until_stored(tokens_of(exit_point, message, runs))
                 continue
             if session.durable is not None:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.

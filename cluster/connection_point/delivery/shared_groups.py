@@ -85,8 +85,6 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     if (buckets := buckets_in(held.policy)) is not None:
         query = read_subscription(held.filter, WIDEST_LIMITS)[1]
         assert query is not None, "a condition has a rule"
-        if (folded := session.folds.get(number)) is not None:
-            buckets |= folded.unsaved_cut
         return GroupMember(0, 0, True, per=str(query.per), buckets=buckets)
     if not held.policy.startswith(SHARED_POLICY):
         return None

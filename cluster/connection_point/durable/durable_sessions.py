@@ -21,6 +21,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.notes import DueWill, stored_notes
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import NO_OUTBOX, Refusal, Session
@@ -97,6 +98,7 @@ class DurableSessions:
     def restore(self, recovered: Recovered) -> None:
         for publisher, instance, sequence in recovered.took:
             self._watermarks.raise_to((publisher, instance), sequence)
+        self._table.due_wills |= stored_notes(recovered, DueWill)
         for durable in self._resident_sessions.restore(recovered):
             session = self.detached(durable, Peer(ACCESS_POINT, 0))
             for number, held in durable.subscriptions.items():
@@ -220,15 +222,20 @@ class DurableSessions:
         durable = session.as_durable
         self._unregistered.pop(durable.number, None)
         del self._table.sessions[durable.number]
-        self._client_names.end(session.key)
         self._table.touched.pop(durable.number, None)
         for initial in durable.serving.values():
             self._validity.searches.forget(durable.number, initial)
         self._replays.forget(session)
         self._folds.forget(session)
         self._resident_sessions.end(durable)
-        self._changes.close_all(session)
         session.subscriptions.held.charge_to(None)
+        self._table.recounted.add(durable.number)
+        # At the gate, these removals would use up the limit that they share with those of ordinary sessions.
+        self._journal.then(partial(self._stop_matching, session))
+
+    def _stop_matching(self, session: Session) -> None:
+        self._client_names.end(session.key)
+        self._changes.close_all(session)
 
     def settle(self, session: Session, frame: frames.Settle) -> None:
         """Apply a Settle frame, which lists the notifications acknowledged, passed to the application, or refused.
@@ -274,13 +281,9 @@ class DurableSessions:
             self._out.write(session, frames.Refused(frame.request, "serving", reason, None, None))
             return 0
         moved = durable.set_aside(numbers, frozenset(columns.unpack(columns.UINT64, frame.kept)))
-        self._journal.then(partial(self._has_set_aside, session, session.connection, frame.request))
+        self._out.write_when_stored(session, frames.Done(frame.request))
         self._table.touched[durable.number] = session
         return moved
-
-    def _has_set_aside(self, session: Session, connection: int | None, request: int) -> None:
-        if connection == session.connection:
-            self._out.write(session, frames.Done(request))
 
     def mark_registered(self) -> None:
         """Mark the restored sessions' subscriptions as already sent to the matchers.
@@ -316,7 +319,7 @@ class DurableSessions:
 
     def _expire(self) -> None:
         """End the sessions that have been disconnected for too long, and those whose user was removed."""
-        if self._membership.view is None:
-            return  # nothing can be sent to the matchers yet
+        if self._membership.view is None or self._unregistered:
+            return  # the matchers must have a session's subscriptions until its end is stored
         for durable in self.deadlines.expired(self._clock.now_ms, self._gate):
             self.end(self._table.sessions[durable.number])

@@ -14,6 +14,8 @@ QUOTA, MAX_DELIVER, REJECTED, CLOSED = "quota", "max_deliver", "rejected", "clos
 
 CLOSED is not a loss, but the client needs to know that the position will not be redelivered.
 """
+DAMAGED = "damaged"
+"""The reason for a gap of unknown size, which the repair of a session file records."""
 
 Unreported = dict[str, tuple[int, dict[int, int]]]
 """For each reason: the number of removed notifications, and their counts by subscription number."""

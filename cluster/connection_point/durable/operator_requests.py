@@ -93,4 +93,5 @@ def _end_sink_sessions(
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:
         sessions.end(table.sessions[one.number])
-    reply({"ended": ended, "busy": len(removed) - len(idle)})
+    outcome = {"ended": ended, "busy": len(removed) - len(idle)}
+    resident.journal.when(resident.journal.gate_batch if idle else 0, lambda: reply(outcome))

@@ -25,8 +25,6 @@ class ResidentSessions:
         self.usage = SharedUsage()
         self.refused = 0
         """How many logins were refused for lack of space for a session."""
-        self.last_end = 0
-        """The number of the journal batch that contains the latest deletion of a session."""
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
@@ -113,7 +111,6 @@ class ResidentSessions:
             del self._arriving[session.client_id]
         session.end()
         self.journal.write(EndSession(session.number))
-        self.last_end = self.journal.present
 
     def restart_mark_expiry(self) -> None:
         """Restart the expiry timer of migrated sessions' deduplication state, because a recovery begins."""

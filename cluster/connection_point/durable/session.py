@@ -25,7 +25,7 @@ from cluster.connection_point.durable.entries import (
     StoredNotification,
     decode_entries,
 )
-from cluster.connection_point.durable.losses import Losses
+from cluster.connection_point.durable.losses import DAMAGED, Losses
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.places import RESERVED, Places
 from cluster.connection_point.durable.queue import Share, SharedUsage, UnsettledQueue
@@ -343,6 +343,11 @@ class DurableSession(SessionQueue):
             return True
         messages, size = self._queue.extent(head, position)
         return messages < self._flow.queue_messages and size <= self._flow.queue_bytes
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether a damaged file may have lost a part of this session, and the client does not know yet."""
+        return DAMAGED in self._losses.unreported
 
     def take_drops(self) -> list[Dropped]:
         """Return the Dropped frames for the notifications removed since the last call."""

@@ -191,8 +191,8 @@ class ClientDeparture:
         if self._to_ask:
             self._ask(self.moving)
         self.session_sender.begin(self.moving)  # a session may have migrated here since the last call
-        if not self._table.sessions and self._changes.settled:
-            if not self._validity.handover.leave() or not self.session_sender.forgotten:
+        if not self._table.sessions and self._changes.settled and not self._table.due_wills:
+            if not self._validity.handover.leave():
                 return  # valid publications are still being handed over, or a disk write is pending
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
         elif (self.session_sender.all_held and not self._divisions.holds_sessions) or self._has_waiting():

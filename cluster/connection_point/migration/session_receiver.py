@@ -63,8 +63,6 @@ class ArrivingSession:
     source: int
     handover: int
     session: Session
-    batch: int = 0
-    """The journal batch that persists the session."""
     held: bool = False
     """Whether the sending connection point knows that the session's subscriptions are active here."""
     frozen: bool = False
@@ -189,7 +187,8 @@ class SessionReceiver:
         session = self._durable_sessions.detached(durable, access_point)
         self._replays.open_held(session)
         self._fold_resumption.open_held(session)
-        arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session, self._journal.present)
+        arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session)
+        self._journal.close_gate()  # also for a session without subscriptions
         self._opening[client_id] = arrival
         changes = []
         for own, held in sorted(durable.subscriptions.items()):
@@ -255,12 +254,12 @@ class SessionReceiver:
             self._answer(source, handover, message.client_id, "taken")
 
     def step(self) -> None:
-        """Tell the sending connection point which incoming sessions now have their subscriptions stored and active."""
+        """Tell the sending connection point which incoming sessions now have their subscriptions active."""
         for client_id, arrival in list(self._opening.items()) if self._opening else ():
             session = arrival.session
             if self._membership.recovering or not session.subscriptions.in_force:
                 continue
-            if self._journal.has(arrival.batch) and not self._durable_sessions.awaits(session):
+            if not self._durable_sessions.awaits(session):
                 arrival.held = True
                 del self._opening[client_id]
                 self._report_held(client_id, arrival)

@@ -104,11 +104,6 @@ class SessionSender:
         channel.on_restart.append(self._start_over)
 
     @property
-    def forgotten(self) -> bool:
-        """Whether every session deletion is on disk, so that a restart cannot restore a session."""
-        return self._journal.has(self._resident_sessions.last_end)
-
-    @property
     def underway(self) -> bool:
         """Whether any session is migrating."""
         return bool(self._hands)

@@ -14,6 +14,7 @@ from cluster.connection_point.publishing.finished_publishers import FinishedPubl
 from cluster.connection_point.publishing.publication_intake import NO_CONNECTION, PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
@@ -55,6 +56,12 @@ class DetachedPublishers:
         """Return whether a publication on behalf of the client is not yet acknowledged."""
         return client_id in self._pending
 
+    def begin_pending(self, client_id: str) -> None:
+        self._pending[client_id] += 1
+
+    def end_pending(self, client_id: str) -> None:
+        decrement(self._pending, client_id)
+
     def instances(self) -> set[Key]:
         """Return the publisher instances that have an unacknowledged publication here."""
         sessions = [one[0] for one in self.in_flight] + [one[0] for one in self._waiting]
@@ -62,7 +69,8 @@ class DetachedPublishers:
 
     def publish(
         self,
-        client: Session,
+        client_id: str,
+        session_key: int,
         permission: Permission,
         publication: DetachedPublication,
         done: Callable[[], None] | None = None,
@@ -70,9 +78,7 @@ class DetachedPublishers:
         """Publish on behalf of a client, and call `done` when the publication is acknowledged."""
         valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
         frame = _frame(publication.sequence, [payload], valid_ms, [key] if valid_ms else [])
-        self._publish(
-            client.client_id, publication.instance, frame, done, client.key, permission, "" if valid_ms else key
-        )
+        self._publish(client_id, publication.instance, frame, done, session_key, permission, "" if valid_ms else key)
 
     def report_clients(self, instance: int, first: int, events: list[bytes], done: Callable[[], None]) -> None:
         """Publish a batch of client events, and call `done` when it is acknowledged."""
@@ -118,7 +124,7 @@ class DetachedPublishers:
             publications=ClientPublications(key, is_mqtt=True, granted_window=len(frame.lengths) // 4),
         )
         self._intake.begin(number, session)
-        self._pending[client_id] += 1
+        self.begin_pending(client_id)
         self._waiting.append((session, frame, deleted_key, done))
         if not self._membership.recovering:
             self._send_waiting()
@@ -156,9 +162,7 @@ class DetachedPublishers:
                 continue
             self._intake.disconnected(session)
             self._intake.end(session)
-            self._pending[session.client_id] -= 1
-            if not self._pending[session.client_id]:
-                del self._pending[session.client_id]
+            self.end_pending(session.client_id)
             if done is not None:
                 done()
 

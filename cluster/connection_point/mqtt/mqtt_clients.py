@@ -305,6 +305,10 @@ class MqttEndpoint(SocketEndpoint):
         self._owner.clients.pop(self._number, None)
         self._owner.connections.sockets.pop(self._number, None)
 
+    def stalled(self, stalled_ms: int) -> None:
+        self._protocol.stalled(stalled_ms)
+        self._home_heard_ms += self._home_heard_ms and stalled_ms
+
     def tick(self, now_ms: int) -> bool:
         """Check the timeouts, and send the `$SYS` metrics that are due.
 

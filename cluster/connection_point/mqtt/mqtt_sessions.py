@@ -3,6 +3,9 @@
 Both belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
 `receipts.py` use the identifiers. The will is published once the client has been offline for the will delay, or when
 the session ends earlier [3.1.2-8]. The delay restarts after a crash or a move.
+
+A will that is due moves from the session to a note (`notes.py`) in one write, and the note is deleted when the will is
+acknowledged. After a crash the will is published again under the same id, so that subscribers get it once.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from typing import TypeVar
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.notes import DueWill, PublicationId, remove_note, save_note
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers, has_receipt
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
@@ -21,8 +25,9 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.users.gate import Gate
+from cluster.users.names import owner_of
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
-from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
+from cluster.wire.mqtt_state import MqttState
 
 TICK_MS = 50
 """A safety margin of one clock tick, added to every will delay.
@@ -53,11 +58,8 @@ class MqttSessions:
         self._journal = journal
         self._publishers = publishers
         self._finished = finished
-        self._early: list[tuple[Session, DetachedPublication, GuestLogin | None]] | None = []
-        """Wills that wait for the list of users to arrive after a restart; None once it has arrived.
-
-        They belong to restored sessions that have ended meanwhile.
-        """
+        self._is_serving = False
+        """Whether the list of users has arrived. Wills wait for it."""
 
     def restored(self, durable: DurableSession) -> None:
         """Report that a restart has ended a session's MQTT connection."""
@@ -67,13 +69,14 @@ class MqttSessions:
 
     def serve(self) -> None:
         """Start publishing wills, now that the users are known and their permissions can be checked."""
-        early, self._early = self._early, None
-        for session, will, guest in early or ():
-            self._publish(session, will, guest)
+        if not self._is_serving:
+            self._is_serving = True
+            for about, due in list(self._table.due_wills.items()):
+                self._publish(about, due)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Send the packet identifiers in use to an MQTT client's new connection."""
-        state = durable.mqtt
+        state = durable.mqtt or (MqttState() if durable.has_gap else None)
         if state is None or session.connection is None:
             return
         if not self._table.connections[session.connection].is_mqtt:
@@ -81,13 +84,15 @@ class MqttSessions:
             return
         gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
         has_expired = session.ends_with_connection
-        self._out.write(session, KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed))
+        self._out.write(
+            session, KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed, durable.has_gap)
+        )
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""
         if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:
             # Detach the will from its connection, so that it is resent if a slice fails before the acknowledgement.
-            self._publishers.publish(session, session.permission, frame.publication)
+            self._publishers.publish(session.client_id, session.key, session.permission, frame.publication)
             return
         durable = session.durable
         if durable is None or not connection.is_mqtt:
@@ -123,7 +128,7 @@ class MqttSessions:
             self._out.write(session, Refused(frame.request, error.code, str(error), None, None))
         else:
             done = partial(self._done, connection, frame.request)
-            self._publishers.publish(session, session.permission, frame.publication, done)
+            self._publishers.publish(session.client_id, session.key, session.permission, frame.publication, done)
 
     def _done(self, connection: Connection, request: int) -> None:
         if connection.session is not None:
@@ -132,7 +137,7 @@ class MqttSessions:
     def publish_will_if_due(self, durable: DurableSession) -> None:
         """Publish a session's will if its client has been offline for the will delay."""
         state = durable.mqtt
-        if state is None or state.will is None or durable.window or self._early is not None:
+        if state is None or state.will is None or durable.window or not self._is_serving:
             return
         away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
         if not state.will_delay_s or away_ms > 1000 * state.will_delay_s + TICK_MS:
@@ -145,17 +150,34 @@ class MqttSessions:
             return
         will, durable.mqtt.will = durable.mqtt.will, None
         self._journal.changed(durable)
-        if self._early is None:
-            self._publish(session, will, durable.mqtt.guest)
-        else:
-            self._early.append((session, will, durable.mqtt.guest))
+        about = session.client_id, will.instance, will.sequence
+        due = DueWill(will, session.key, durable.mqtt.guest, durable.identity if durable.is_owned else None)
+        self._table.due_wills[about] = due
+        self._journal.write(save_note(about, due))
+        if self._is_serving:
+            self._publish(about, due)
 
-    def _publish(self, session: Session, will: DetachedPublication, guest: GuestLogin | None) -> None:
-        permission = self._gate.owner_permission(session.client_id, guest)
-        if permission is not None and not session.as_durable.has_lost_owner(self._gate):
-            self._publishers.publish(session, permission, will)
-            # Until the will is deleted from disk, a restart would publish it again.
-            self._journal.then(partial(self._finished.add, (session.client_id, will.instance)))
+    def _publish(self, about: PublicationId, due: DueWill) -> None:
+        client_id = about[0]
+        # The client's next login waits for the note's deletion. Otherwise a crash could repeat the will after the
+        # client's "online".
+        self._publishers.begin_pending(client_id)
+        permission = self._gate.owner_permission(client_id, due.guest)
+        if permission is None or (
+            due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
+        ):
+            self._delete(about)
+        else:
+            self._publishers.publish(client_id, due.session_key, permission, due.will, partial(self._delete, about))
+
+    def _delete(self, about: PublicationId) -> None:
+        self._journal.write(remove_note(about))
+        self._journal.then(partial(self._deleted, about))
+
+    def _deleted(self, about: PublicationId) -> None:
+        self._table.due_wills.pop(about, None)
+        self._publishers.end_pending(about[0])
+        self._finished.add(about[:2])
 
 
 def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -515,14 +514,8 @@ class Replays:
     def _answer(self, session: Session, replay: Replay) -> None:
         """Send the reply that `holds` has held back. A durable session's position must be on disk first."""
         reply, connection, replay.reply, replay.asked_on = replay.reply, replay.asked_on, None, None
-        if reply is not None and session.durable is None:
-            self._send(session, connection, reply)
-        elif reply is not None:
-            self._journal.then(partial(self._send, session, connection, reply))
-
-    def _send(self, session: Session, connection: int | None, reply: frames.Done) -> None:
-        if connection == session.connection:
-            self._out.write(session, reply)
+        if reply is not None and connection == session.connection:
+            self._out.write_when_stored(session, reply)
 
     def _fail(self, session: Session, replay: Replay, code: str, reason: str) -> None:
         """Refuse a subscription whose client is waiting for the answer, and otherwise end it with an error."""

@@ -40,6 +40,7 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.valid.in_flight import RecentValues
 from cluster.connection_point.valid.replacing import Permits
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import NotPermittedError
@@ -319,6 +320,11 @@ class PublicationIntake:
         if not permission.unrestricted_publish:
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
         publications.kept_any = True
+        run = publications.unacknowledged[-1][0]
+        # An SDK client also retransmits what was acknowledged, if the acknowledgement has not reached it.
+        settled = publications.acknowledged if publications.is_mqtt else run.settled
+        publications.recent_values = publications.recent_values or RecentValues()
+        older = publications.recent_values.add(keys, run.first_sequence, run.count if is_whole else 1, settled)
         not_kept = self._validity.keep(
             publisher_of(session.client_id),
             session.instance,
@@ -332,6 +338,7 @@ class PublicationIntake:
             permission.limits.valid_publications,
             login=permission.user,
             is_mqtt=publications.is_mqtt or is_whole,
+            older=older,
         )
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
@@ -449,6 +456,8 @@ class PublicationIntake:
         """Apply an acknowledgement once the client's retained publications up to it are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
         self._validity.in_flight.delivered(own.key, upto)
+        if own.is_mqtt and upto + 1 == own.next_sequence:
+            own.recent_values = None  # an idle device should cost no memory for it
         batch = self._validity.settle(
             publisher_of(session.client_id), session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
         )
@@ -517,7 +526,7 @@ class PublicationIntake:
         publications = session.publications
         del self._durable[publications.key & SESSION_MASK]
         self._deferred.pop(session.key, None)
-        publications.next_sequence = None
+        publications.next_sequence = publications.recent_values = None
         publications.unacknowledged.clear()
         publications.refused = RefusedPublications()
         # The next connection may get an Acknowledged frame for credit before it publishes, and that frame would carry

@@ -148,11 +148,6 @@ class FoldedSubscription(Generic[SessionT]):
     """Whether the rule is a part of a divided condition."""
     is_dividing: bool = False
     """Whether some of a condition's keys are on their way to a new part."""
-    unsaved_cut: int = 0
-    """A bit mask of the key buckets that are moving to another connection point, while the move is not yet on disk.
-
-    The exit points keep sending the readings of these keys to this subscription, because a crash would undo the move.
-    """
     seen: set[Key] | None = None
     """The keys of a condition's readings, while they are counted to decide on a division."""
 

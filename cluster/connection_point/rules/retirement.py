@@ -40,9 +40,8 @@ class Retirement:
         except RefusedError as error:
             self._out.write(session, Refused(frame.request, error.code, error.reason, None, None))
             return ROW_US
-        cost, connection = ROW_US * (1 + len(folded.fold.rows)), session.connection
-        reply = Defined(frame.request, [], int(self._retire(folded, frame.device)))
-        self._journal.then(lambda: self._out.write(session, reply) if session.connection == connection else None)
+        cost = ROW_US * (1 + len(folded.fold.rows))
+        self._out.write_when_stored(session, Defined(frame.request, [], int(self._retire(folded, frame.device))))
         return cost
 
     def retire_for_coordinator(self, request: RetireDevice) -> None:
@@ -62,7 +61,8 @@ class Retirement:
         ]
         is_complete = not any(map(is_migrating, affected))
         reply = DeviceRetired(request.number, len(had) - len(divided), is_complete, tuple(divided))
-        self._journal.then(lambda: self._out.append(Send(COORDINATOR_PEER, reply)))
+        self._journal.close_gate()
+        self._out.append(Send(COORDINATOR_PEER, reply))
 
     def _retire(self, folded: FoldedSubscription[Session], device: Device) -> bool:
         """Delete a device's state in a running rule, queue the results, and return whether the rule had such state."""

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from cluster.connection_point.clients.traces import trace_frame
+from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
+from cluster.connection_point.state.output_gate import PASSES, OutputGate
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Instruction
 from cluster.wire import frames
@@ -12,15 +16,30 @@ from cluster.wire import frames
 class Output(list[Instruction]):
     """The instructions that the connection point's components have produced for the current event, in order."""
 
-    __slots__ = ("_connections",)
+    __slots__ = ("_connections", "_gate", "_journal")
 
-    def __init__(self, table: ClientTable) -> None:
+    def __init__(self, table: ClientTable, journal: Journal) -> None:
         self._connections = table.connections
+        self._journal = journal
+        self._gate = OutputGate(journal)
 
-    def write(self, session: Session, frame: frames.ServerFrame) -> None:
-        """Send a frame to the session's client, if it is connected."""
+    @property
+    def held(self) -> int:
+        """The number of instructions that wait at the output gate."""
+        return sum(map(len, self._gate.held.values()))
+
+    def write(self, session: Session, frame: frames.ServerFrame, *, is_stored: bool = False) -> None:
+        """Send a frame to the session's client, if it is connected.
+
+        Args:
+            is_stored: Skip the output gate, because everything that the frame depends on is on disk.
+        """
         connection = None if session.connection is None else self._connections.get(session.connection)
         if connection is None:
+            return
+        batch = session.durable is not None and self._journal.gated.get(session.durable.number)
+        if batch and type(frame) not in PASSES and not is_stored:
+            self._journal.when(batch, partial(self._release, session, connection.number, frame))
             return
         if session.greeting is not None and isinstance(frame, frames.Ping | frames.Move):
             return  # Welcome must come first. A skipped Ping or Move is repeated later, or is not needed.
@@ -28,8 +47,18 @@ class Output(list[Instruction]):
             trace_frame(connection, frame)
         connection.endpoint.send(frame)
 
+    def write_when_stored(self, session: Session, reply: frames.Done | frames.Defined) -> None:
+        """Reply to a request that has changed state whose writes do not close the output gate by themselves."""
+        if session.durable is not None:
+            self._journal.close_gate(session.durable.number)
+        self.write(session, reply)
+
+    def _release(self, session: Session, connection: int, frame: frames.ServerFrame) -> None:
+        if session.connection == connection:
+            self.write(session, frame, is_stored=True)
+
     def take(self) -> list[Instruction]:
-        """Remove and return all instructions."""
+        """Remove all instructions, and return those that pass the output gate now."""
         instructions = self[:]
         self.clear()
-        return instructions
+        return self._gate.admit(instructions) if self._journal.gate_batch or self._gate.held else instructions

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from cluster.connection_point.notes import DueWill, PublicationId
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.shared_rules import SharedRules
 
@@ -25,6 +26,8 @@ class ClientTable:
     """The numbers of the sessions whose subscriptions or queues have changed since the last tick."""
     stalled: dict[int, Session] = field(default_factory=dict)
     """The sessions, by number, that may have `Session.stalled_ms` set."""
+    due_wills: dict[PublicationId, DueWill] = field(default_factory=dict)
+    """The wills of persistent sessions, from when they are due until they are acknowledged and deleted from disk."""
     shared_rules: SharedRules = field(init=False)
 
     def __post_init__(self) -> None:

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from cluster.connection_point.delivery.shared_groups import group_member
+from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.records import PendingChange, Session
 from cluster.connection_point.state.membership import Membership
@@ -118,6 +120,7 @@ class Changes:
         out: Output,
         incarnation: int,
         forwarder: Forwarder,
+        journal: Journal,
         on_change: Callable[[int, int], None],
         on_uplink: Callable[[], None],
     ) -> None:
@@ -125,6 +128,7 @@ class Changes:
         self._table = table
         self._out = out
         self._forwarder = forwarder
+        self._journal = journal
         self._on_change = on_change
         self._on_uplink = on_uplink
         self._next = first_number(incarnation)
@@ -135,6 +139,9 @@ class Changes:
         self._early: set[int] = set()
         """Changes confirmed ahead of an older change of the same subscription. They wait, to keep replies in order."""
         self._bytes = 0
+        self._gated: dict[int, int] = {}
+        """The size of each change that waits at the output gate, by change number."""
+        self._gated_bytes = 0
         self._left: deque[tuple[ClientKey, deque[SubscriptionChange]]] = deque()
         """Ended sessions, each with its subscriptions that remain to be removed (at least one)."""
         self._removals: dict[int, int] = {}
@@ -146,13 +153,19 @@ class Changes:
 
     @property
     def full(self) -> bool:
-        """Whether too many changes are unconfirmed, so that clients' subscription requests must wait."""
-        return len(self.in_flight) >= CHANGES_IN_FLIGHT or self._bytes >= CHANGE_BYTES_IN_FLIGHT
+        """Whether too many sent changes are unconfirmed, so that clients' subscription requests must wait."""
+        count, size = len(self.in_flight) - len(self._gated), self._bytes - self._gated_bytes
+        return count >= CHANGES_IN_FLIGHT or size >= CHANGE_BYTES_IN_FLIGHT
+
+    @property
+    def is_gate_full(self) -> bool:
+        """Whether too many changes wait for the disk, so that durable sessions' subscription requests must wait."""
+        return len(self._gated) >= CHANGES_IN_FLIGHT or self._gated_bytes >= CHANGE_BYTES_IN_FLIGHT
 
     @property
     def settled(self) -> bool:
         """Whether the matchers have confirmed all changes, including the removals for departed clients."""
-        return not self.in_flight and not self._left
+        return not self.in_flight and not self._left and not self._journal.gated
 
     def number(self) -> int:
         """Allocate the next change number. Numbers keep increasing across restarts."""
@@ -176,7 +189,15 @@ class Changes:
         change = SubscriptionChange(self.number(), subscription, normal_form, member)
         former = None if owner is None else owner.subscriptions.held.get(subscription & SUBSCRIPTION_MASK)
         size = change.size + (0 if former is None else former.size)
-        self.in_flight[change.change] = PendingChange(session, request, closed, size, change)
+        pending = self.in_flight[change.change] = PendingChange(session, request, closed, size, change)
+        # Only a change that can take matches away is gated, since additional matches wait for the disk anyway. Any
+        # other change just must not overtake a gated one.
+        if session in self._journal.gated:
+            replaces = former is not None and (former.normal_form, former.member) != (normal_form, member)
+            if replaces or any(earlier in self._gated for earlier in self._order.get(subscription, ())):
+                pending.journal_batch = self._journal.gated[session]
+                self._gated[change.change] = size
+                self._gated_bytes += size
         self._order.setdefault(subscription, deque()).append(change.change)
         self._bytes += size
         if owner is not None and owner.durable is not None:
@@ -273,13 +294,28 @@ class Changes:
             self.send(Peer(ACCESS_POINT, access_point_of(self._membership.view, key)), [change])
 
     def send(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
-        """Send changes to the matchers, ordered after earlier publications. During a recovery, defer them until it
-        ends.
+        """Send changes to the matchers, ordered after earlier publications.
+
+        They are deferred while they wait at the output gate, and during a recovery.
         """
+        if self._gated:
+            gated = [self.in_flight[one.change] for one in changes if one.change in self._gated]
+            changes = [one for one in changes if one.change not in self._gated]
+            for pending in gated:
+                self._journal.when(pending.journal_batch, partial(self._release, pending))
+            if not changes:
+                return
         if self._membership.recovering:
             self._unsent.append((access_point, changes))
             return
         self._forwarder.change(access_point, changes)
+
+    def _release(self, pending: PendingChange) -> None:
+        if pending.message.change in self._gated:  # else a recovery has sent it
+            self._gated_bytes -= self._gated.pop(pending.message.change)
+            assert self._membership.view is not None, "a session before a view"
+            slot = access_point_of(self._membership.view, client_key(self._membership.slot, pending.session))
+            self.send(Peer(ACCESS_POINT, slot), [pending.message])
 
     # Recovery -----------------------------------------------------------------------------------------------------
 
@@ -295,7 +331,7 @@ class Changes:
         """
         for slot in view.access_points:
             self._out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))
-        self._unsent = []
+        self._unsent, self._gated, self._gated_bytes = [], {}, 0
         self.replay = ChangeReplay(self._to_rebuild(view, matchers, everything, list(self.in_flight.values())))
         self.send_again()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from functools import partial
 from typing import NamedTuple
 
 from cluster.config import Config
@@ -14,7 +13,6 @@ from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.shared_groups import check_group, split_policy
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.durable_sessions import DurableSessions
-from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
@@ -80,7 +78,6 @@ class SubscriptionIntake:
         public_conditions: Mapping[str, Definition],
         answered: deque[int],
         changes: Changes,
-        journal: Journal,
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
@@ -106,7 +103,6 @@ class SubscriptionIntake:
         self._folds = folds
         self._contexts = contexts
         self._changes = changes
-        self._journal = journal
         self._durable_sessions = durable_sessions
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
@@ -310,9 +306,12 @@ class SubscriptionIntake:
             session.subscriptions.closing[number] = change.change
         asked = self._changes.in_flight[change.change]
         assert session.connection is not None, "a request needs a connection"
-        asked.asked_us = self._table.connections[session.connection].now_us
+        connection = self._table.connections[session.connection]
+        asked.asked_us = connection.now_us
         if session.durable is not None:
-            asked.connection, asked.journal_batch = session.connection, self._journal.present
+            asked.connection = session.connection
+        if asked.journal_batch and normal_form is not None:  # the client's next publication must meet the new filter
+            connection.publishes_after = asked.journal_batch
         self._changes.send(session.access_point, [change])
 
     def changed(self, numbers: list[int]) -> None:
@@ -346,9 +345,8 @@ class SubscriptionIntake:
                 continue
             if session.durable is None:
                 self._drop_reports.send(session)  # report earlier drops under the previous policy
+            if change.connection in (None, session.connection):
                 self._out.write(session, done)
-            elif change.connection == session.connection:
-                self._journal.when(change.journal_batch, partial(self._done, session, change.connection, done))
             initial = subscriptions.serving.get(number)
             if initial is not None and not initial.asking:
                 self._validity.searches.ask(change.session, initial)
@@ -364,10 +362,6 @@ class SubscriptionIntake:
                 held = session.subscriptions.held.get(initial.number)
                 if not initial.asking and held is not None and held.change not in self._changes.in_flight:
                     self._validity.searches.ask(number, initial)
-
-    def _done(self, session: Session, connection: int | None, done: frames.Done | frames.Refused) -> None:
-        if connection == session.connection:
-            self._out.write(session, done)
 
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:

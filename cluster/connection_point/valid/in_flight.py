@@ -7,12 +7,15 @@ duplicate. Once the live copies have arrived, `Initial.take` skips the result in
 The publisher's acknowledgement shows that they have arrived. A full queue withholds it, possibly the queue of the very
 subscriber that waits for the page. Such a queue delays only the acknowledgement and not the copies, so a publication
 also counts as delivered after WAIT_MS. A search waits no longer than that in all for one connection point.
+
+Older values can also arrive after that time, or be retransmitted after a crash. Live notifications carry no key, so a
+result lists their sequences (`RecentValues`), and the subscription drops them.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -98,3 +101,31 @@ class InFlight:
         self._by_origin.clear()
         self._by_connection.clear()
         self._batches.clear()
+
+
+class RecentValues:
+    """The sequences of one connection's publications that may still be delivered or retransmitted, by key."""
+
+    def __init__(self) -> None:
+        self._by_key: OrderedDict[str, list[int]] = OrderedDict()  # least recently published first
+
+    def add(self, keys: Sequence[str], first: int, readings: int, settled: int) -> dict[int, list[int]]:
+        """Record a frame. Return the earlier sequences of each key that has any, by the key's newest sequence.
+
+        Args:
+            readings: The number of sequences that each publication takes.
+            settled: The last sequence that can never arrive again.
+        """
+        by_key = self._by_key
+        while by_key and next(iter(by_key.values()))[-1] <= settled:
+            by_key.popitem(last=False)
+        for place, key in enumerate(keys):
+            if key:
+                by_key.setdefault(key, []).extend(range(first + place * readings, first + (place + 1) * readings))
+                by_key.move_to_end(key)
+        older = {}
+        for sequences in map(by_key.__getitem__, set(keys) - {""}):
+            del sequences[: bisect_right(sequences, min(settled, first - 1))]
+            if len(sequences) > readings:
+                older[sequences[-1]] = sequences[:-readings]
+        return older

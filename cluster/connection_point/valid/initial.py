@@ -197,8 +197,9 @@ class Initial:
             if wanted is not None and not wanted(first):
                 continue
             # A live copy may still be in flight. Record the sequences, one for each reading, so that `admits` drops it.
+            # The same goes for the values that it has replaced.
             if not first.settled:
-                self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1))
+                self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1), first.older)
             chosen.append(first)
             most_bytes -= len(first.payload) + len(first.publisher) + 24
         return chosen, passed

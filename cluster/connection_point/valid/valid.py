@@ -23,9 +23,9 @@ from __future__ import annotations
 
 import math
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import filterfalse, islice
 
 import msgspec
 from sortedcontainers import SortedDict, SortedList
@@ -40,6 +40,7 @@ from cluster.connection_point.journal import (
     SaveValid,
     SaveWithdrawal,
 )
+from cluster.connection_point.notes import OlderValues, is_note, remove_note, save_note, stored_notes
 from cluster.connection_point.valid.capacity import RESERVE, Usage
 from cluster.connection_point.valid.index import Key as Key
 from cluster.connection_point.valid.index import ValidIndex
@@ -78,6 +79,8 @@ class Kept:
     """False while the connection points are still agreeing on the version of a publication that has a key."""
     is_final: bool = False
     """Whether the publisher can no longer retransmit this publication. The flag is not stored on disk."""
+    older: Sequence[int] = ()
+    """Until it is settled, the sequences of the publisher's earlier values for the key that may still arrive live."""
 
     @property
     def size(self) -> int:
@@ -219,12 +222,15 @@ class ValidPublications:
             self._write(
                 SaveValid(*key, valid.time_us, valid.until_us, valid.settled, valid.payload, valid.key, valid.version)
             )
+            if valid.older:
+                self._write(save_note(key, OlderValues(list(valid.older))))
 
     def restore(self, recovered: Recovered, now_us: int, now_ms: int) -> None:
         """Load the persisted publications and tombstones. `now_us` is wall-clock time, and `now_ms` is Tick time."""
         for publisher, instance, sequence in recovered.withdrawals:
             self._withdrawn[publisher, instance, sequence] = None
-        for publisher, instance, sequence, time_us, until_us, settled, payload, name, version in recovered.valid:
+        for row in filterfalse(is_note, recovered.valid):
+            publisher, instance, sequence, time_us, until_us, settled, payload, name, version = row
             key = (publisher, instance, sequence)
             expires_ms = None
             if until_us is not None:
@@ -234,6 +240,11 @@ class ValidPublications:
                     continue
                 expires_ms = now_ms + -(-left_us // 1000)
             self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
+        for key, note in stored_notes(recovered, OlderValues).items():
+            if key in self._valid:
+                self._valid[key].older = note.sequences
+            else:
+                self._write(remove_note(key))
 
     def begin(self, now_ms: int) -> None:
         """Shift all expiry times by `now_ms` at the first timer tick.
@@ -349,6 +360,8 @@ class ValidPublications:
         if valid.saved:
             valid.saved = False
             self._write(RemoveValid(*key))
+            if valid.older:
+                self._write(remove_note(key))
 
     def withdraw(
         self,
@@ -413,6 +426,9 @@ class ValidPublications:
         for key in self._valid.irange((publisher, instance, first), (publisher, instance, last)):
             kept = True
             valid = self._valid[key]
+            if valid.older:
+                valid.older = ()
+                self._write(remove_note(key))
             if valid.key and not valid.settled:
                 valid.saved = False  # the record written when it was decided must be updated
             valid.settled = True
@@ -488,7 +504,9 @@ def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
     """Convert a stored publication to the form sent between connection points."""
     left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
     times = valid.time_us, valid.until_us, left_ms
-    return ValidPublication(*key, *times, valid.settled, valid.payload, valid.key, valid.version, valid.is_final)
+    return ValidPublication(
+        *key, *times, valid.settled, valid.payload, valid.key, valid.version, valid.is_final, list(valid.older)
+    )
 
 
 def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
@@ -496,7 +514,7 @@ def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
     one = publication
     expires_ms = None if one.left_ms is None else now_ms + one.left_ms
     kept = Kept(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
-    kept.is_final = one.is_final
+    kept.is_final, kept.older = one.is_final, one.older or ()
     return (one.publisher, one.instance, one.sequence), kept
 
 

@@ -16,7 +16,7 @@ publications that it has handed over are deleted from its own disk.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -35,6 +35,7 @@ from cluster.connection_point.valid.valid import (
     well_formed,
 )
 from cluster.errors import NotPermittedError
+from cluster.helpers.empty import NO_DICT
 from cluster.messages import (
     AboutValid,
     FindKeys,
@@ -159,6 +160,7 @@ class Validity:
         *,
         login: str = "",
         is_mqtt: bool = False,
+        older: Mapping[int, Sequence[int]] = NO_DICT,
     ) -> list[tuple[int, str]]:
         """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
 
@@ -169,6 +171,7 @@ class Validity:
             user_most: The maximum number of valid publications for the publisher's user.
             login: The publisher's user, or "" in a cluster without users.
             is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
+            older: The result of `RecentValues.add`.
         """
         until_us: int | None = None
         expires_ms: int | None = None
@@ -199,7 +202,7 @@ class Validity:
                 continue  # the matchers will reject it
             kept = Kept(time_us, until_us, expires_ms, False, payload)
             if keys and keys[place]:
-                kept.key, kept.decided = keys[place], False
+                kept.key, kept.decided, kept.older = keys[place], False, older.get(key[2], ())
                 if self.store.is_followed(kept.key, key):
                     continue  # a retransmission of a publication that has been replaced
             is_new = key not in self.store

@@ -18,9 +18,9 @@ def mosquitto(port):
     return serving(command_of("mosquitto", port), (LOOPBACK, port))
 
 
-async def passed(fleet, *known_faults):
+async def passed(fleet):
     verdict = await fleet.settle()
-    assert verdict.faults.keys() <= set(known_faults), str(verdict)
+    assert not verdict.faults, str(verdict)
     return verdict
 
 
@@ -101,10 +101,9 @@ def test_an_edge_that_is_killed_under_load_loses_nothing(tmp_path):
                 for name in fleet.names[:18]:
                     fleet.power_on(name)
                 await traffic
-                # A fault of the broker: a restored session can repeat the QoS 0 messages from just before the crash.
-                restarted = (await passed(fleet, "duplicated_qos0")).counts
+                restarted = (await passed(fleet)).counts
                 await fleet.run(rounds=2)
-                counts = (await passed(fleet, "duplicated_qos0")).counts
+                counts = (await passed(fleet)).counts
         assert counts["delivered"] - restarted["delivered"] >= counts["sent"] - restarted["sent"] > 0
         assert counts["reconnects"] >= len(fleet.clients)
         assert counts["queued"] == counts["refused"] == 0

@@ -125,22 +125,26 @@ async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(mon
 
 @simulated
 async def test_the_giver_receives_its_former_keys_until_the_cut_is_on_disk(monkeypatch):
-    is_stored, waiting = Divisions._is_stored, []
-    monkeypatch.setattr(Divisions, "_is_stored", lambda *arguments: waiting.append(arguments))
+    cut, waiting = Divisions._cut, []
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("count", COUNT)
-        counts = await client.subscribe("condition == 'count'")
+
+        def cut_on_stalled_disks(*arguments):
+            cut(*arguments)
+            waiting.append(cluster._assembly.unsynced)
+            cluster._assembly.unsynced = list
 
         async def receptions():
             before = gauge(cluster, "folded")
-            await client.publish_many({"station": one, "x": 1} for one in STATIONS)
-            await rest(counts)
+            await client.publish_many(({"station": one, "x": 1} for one in STATIONS), ack="none")
+            await asyncio.sleep(0.2)
             return gauge(cluster, "folded") - before
 
+        monkeypatch.setattr(Divisions, "_cut", cut_on_stalled_disks)
         await receptions()
         await until(lambda: waiting)
         assert await receptions() == len(STATIONS), "a crash would undo the cut"
-        is_stored(*waiting[0])
+        cluster._assembly.unsynced = waiting[0]
         await divided(cluster, client, "count", 2)
         assert await receptions() == len(STATIONS), "each reading goes to one part"
 

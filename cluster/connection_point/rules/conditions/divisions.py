@@ -8,10 +8,10 @@ these stages:
     held       The receiver has confirmed. The coordinator is asked for a view change, which serves as a barrier.
     flushing   That view change has begun.
     flushed    It has ended, so the receiver has every reading that is not here yet.
-    cut        One disk write removes the keys from the rule, narrows the giver's buckets, and stores the keys' state
-               with the publishers' watermarks. The receiver skips the buffered readings up to those watermarks.
-    handing    That write is on disk. The giver tells the exit points to stop sending it the moved keys' readings, and
-               offers the keys' state to the receiver until the receiver has stored it.
+    handing    One disk write, the *cut*, removes the keys from the rule, narrows the giver's buckets, and stores the
+               keys' state with the publishers' watermarks. Behind the output gate, the giver then stops the moved
+               keys' readings, and offers their state to the receiver until the receiver has stored it. The receiver
+               skips the buffered readings up to the watermarks.
     taken      The coordinator is asked to list the new part. The giver deletes its copy once the part is listed.
 
 Before the cut, a recovery or a departure cancels the division, and the coordinator proposes it again. A new attempt
@@ -30,7 +30,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Final, Literal
 
 import msgspec
@@ -104,7 +103,7 @@ class Cut(msgspec.Struct, array_like=True):
 class _Division:
     folded: FoldedSubscription[Session]
     cut: Cut
-    stage: Literal["bringing", "held", "flushing", "flushed", "cut", "handing", "taken"] = "bringing"
+    stage: Literal["bringing", "held", "flushing", "flushed", "handing", "taken"] = "bringing"
     offer: Literal["due", "sent", "accepted"] = "due"
     """The state of the latest BringSession."""
     away_since_us: int | None = None
@@ -112,7 +111,7 @@ class _Division:
 
     @property
     def is_cut(self) -> bool:
-        return self.stage in ("cut", "handing", "taken")
+        return self.stage in ("handing", "taken")
 
     @property
     def client_id(self) -> str:
@@ -206,6 +205,7 @@ class Divisions:
         number = part_of(session.client_id)[1]
         for part in definition.parts:
             if part.giver == number and session.as_durable.upto >= part.position:
+                self._journal.close_gate()  # or a crash would repeat the giver's results after the new part's
                 self._report(definition, "published", part)
         for folded in session.folds.values():
             folded.is_part = bool(definition.parts)
@@ -294,7 +294,7 @@ class Divisions:
             name=durable.name,
             receives=durable.receives,
         )
-        division.stage, folded.is_dividing = "cut", True
+        division.stage, folded.is_dividing = "handing", True
         division.cut = replace(
             division.cut,
             part=replace(part, position=durable.after() - RESERVED - 1),
@@ -304,24 +304,14 @@ class Divisions:
         )
         policy = part_policy(buckets_of(session) & ~part.buckets)
         durable.save_subscription(number, durable.subscriptions[number]._replace(policy=policy))
-        # Keep receiving the moved keys' readings until this write is on disk. If this process crashes before then, it
-        # restarts with all its keys, and the other connection point discards the readings that it has buffered.
-        folded.unsaved_cut = part.buckets
         self._save(division)
-        self._journal.then(partial(self._is_stored, division))
+        self._changes.update_member(session, number)
+        if division.offer == "accepted":
+            self._hand(division)
 
     def _save(self, division: _Division) -> None:
         folded, record = division.folded, (RECORD_KEY, 0, _encode(division.cut))
         self._journal.write(SaveFold(folded.session.as_durable.number, folded.number, [], [record]))
-
-    def _is_stored(self, division: _Division) -> None:
-        folded = division.folded
-        division.stage, folded.unsaved_cut = "handing", 0
-        if self.underway.get(folded.session.client_id) is not division or folded.fold is None:
-            return
-        self._changes.update_member(folded.session, folded.number)
-        if division.offer == "accepted":
-            self._hand(division)
 
     # The receiver and the coordinator ---------------------------------------------------------------------------------
 
@@ -396,7 +386,7 @@ class Divisions:
             self._out.append(Send(COORDINATOR_PEER, ConditionReport(definition.name, definition.generation, "lost")))
         elif division.stage == "taken":
             self._report(definition, "given", cut.part)
-        elif division.offer == "due" and division.stage != "cut":
+        elif division.offer == "due":
             self._bring(division)
         elif division.stage in ("held", "flushing"):  # a view change can be aborted
             self._report(definition, "held", cut.part)

@@ -234,8 +234,8 @@ class RunningConditions:
         """Report the definitions as in force once the obsolete alarms have ended, which lets their successors start."""
         if self._is_unconfirmed and not (self._has_unended or self._endings.is_busy):
             self._is_unconfirmed = False
-            in_force = Send(COORDINATOR_PEER, DefinitionsInForce(self._version))
-            self._journal.then(lambda: self._out.append(in_force))
+            self._journal.close_gate()  # for the deletion of their retained results
+            self._out.append(Send(COORDINATOR_PEER, DefinitionsInForce(self._version)))
 
     def _connect(self, definition: Definition, client_id: str, instance: int, *, is_held: bool = False) -> None:
         if not self._login.takes_durable:

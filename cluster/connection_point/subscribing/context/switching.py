@@ -23,9 +23,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 
-from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folds import Folds
@@ -102,7 +100,6 @@ class ContextSwitching:
         limits: FilterLimits,
         changes: Changes,
         barrier: MatcherBarrier,
-        journal: Journal,
         validity: Validity,
         filter_work: FilterWork,
         filter_parsing: FilterParsing,
@@ -117,7 +114,6 @@ class ContextSwitching:
         self._limits = limits
         self._changes = changes
         self._barrier = barrier
-        self._journal = journal
         self._validity = validity
         self._filter_work = filter_work
         self._filter_parsing = filter_parsing
@@ -247,10 +243,8 @@ class ContextSwitching:
                 if len(taken) > 1:
                     waiting.extendleft(reversed(taken))
                     singly = len(taken)
-                else:
-                    self._answer(
-                        session, connection, Refused(frames[0].request, error.code, error.reason, None, error.limit)
-                    )
+                elif connection == session.connection:
+                    self._out.write(session, Refused(frames[0].request, error.code, error.reason, None, error.limit))
                 requests.is_locked = False
                 yield REQUEST_US
                 continue
@@ -399,14 +393,7 @@ class ContextSwitching:
 
     def _confirm(self, session: Session, frames: list[SetContext]) -> None:
         for frame in frames:
-            if session.durable is None:
-                self._out.write(session, Done(frame.request))
-            else:
-                self._journal.then(partial(self._answer, session, session.connection, Done(frame.request)))
-
-    def _answer(self, session: Session, connection: int | None, answer: Done | Refused) -> None:
-        if connection == session.connection:
-            self._out.write(session, answer)
+            self._out.write_when_stored(session, Done(frame.request))
 
 
 def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> Tree | None:

@@ -21,6 +21,7 @@ from cluster.messages import (
     Received,
     Recover,
     Serve,
+    Stored,
 )
 from cluster.wire import frames
 from cluster.wire.columns import UINT64, pack
@@ -224,4 +225,5 @@ def test_a_durable_session_that_ends_has_no_name_any_more() -> None:
     )
     bench.say(again, frames.Goodbye(end_session=True))
     bench.drain()
+    bench.feed(Stored(bench.machine.parts.journal.present - 1))
     assert bench.machine.parts.client_names._names == {}

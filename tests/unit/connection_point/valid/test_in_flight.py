@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from cluster.config import Config, Layers, Timing
+from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.valid.in_flight import InFlight
 from cluster.connection_point.valid.initial import WAIT_MS, Initial
 from cluster.connection_point.valid.searches import Searches
@@ -14,7 +15,7 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Send, 
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
-from tests.support.cluster.faults import machine_of
+from tests.support.cluster.faults import crash, crash_slice, machine_of
 from tests.support.conversation import simulated
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.waiting import until
@@ -146,6 +147,32 @@ async def test_the_value_of_another_publisher_does_not_overtake_a_queued_one(mon
             assembly.perform(*one)
         await publishing
         assert await take(subscription, 2) == [(1, False), (2, False)]
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@simulated
+async def test_older_values_that_arrive_late_are_dropped_and_other_publications_are_not(monkeypatch, crashes):
+    home = Peer(CONNECTION_POINT, 0)
+    async with LocalCluster() as cluster, cluster.connect("wall", durable=True) as wall, cluster.connect() as door:
+        with monkeypatch.context() as patch:
+            patch.setattr(Searches, "ask_more", lambda *_: False)  # as for a slow reader
+            subscription = await wall.subscribe("n > 0", initial="valid")
+            publishing = []
+            patch.setattr(Forwarder, "publish", lambda *_: None)
+            for n in (1, 2, 3, 4):
+                retained = {} if n == 2 else {"valid_for": 600, "key": "door"}
+                publishing.append(asyncio.ensure_future(door.publish({"n": n}, **retained)))
+                await asyncio.sleep(0.1)
+        with monkeypatch.context() as patch:
+            patch.setattr(Forwarder, "publish", lambda *_: None)
+            if crashes:
+                crash(cluster, home)
+            else:
+                machine_of(cluster, home).parts.validity.searches.restart()
+            assert await take(subscription, 1) == [(4, True)]
+        crash_slice(cluster, Peer(MATCHER, 0))  # the recovery sends the live copies
+        await asyncio.gather(*publishing, door.publish({"n": 5}))
+        assert await take(subscription, 2) == [(2, False), (5, False)]
 
 
 def waiting_for(sequence, key="door"):

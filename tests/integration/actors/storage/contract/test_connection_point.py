@@ -98,7 +98,7 @@ async def test_the_backlog_of_a_long_outage_is_bounded(proxied, proxy, tmp_path,
             batches = backlog.pending
             await publisher.publish({"n": 2}, ack="none")
             logins = [asyncio.ensure_future(connect(cluster.doors[0], client_id=name, durable=True)) for name in "ab"]
-            await until(lambda: backlog.is_backlogged)
+            await until(backlog.is_backlogged)
             with pytest.raises(KittiwakeError, match="waiting for disk space or for the store"):
                 await connect(cluster.doors[0], client_id="late", durable=True, connect_timeout_s=0.3)
             assert backlog.pending == batches

@@ -1,0 +1,54 @@
+"""Notes about unacknowledged publications, which are stored until the acknowledgement.
+
+A note is stored as a retained publication that has expired, under the negated sequence number. It thus needs no table
+of its own in each store, in backups and in imports.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+
+from cluster.connection_point.journal import Recovered, RemoveValid, SaveValid
+from cluster.wire.mqtt_state import DetachedPublication, GuestLogin
+
+PublicationId = tuple[str, int, int]
+"""(publisher, instance, sequence)."""
+
+
+class DueWill(msgspec.Struct, array_like=True, tag=1):
+    """A will that is being published. Its session may have ended, or may have a new will."""
+
+    will: DetachedPublication
+    session_key: int
+    guest: GuestLogin | None
+    identity: str | None
+    """The `Permission.identity` of the session's user; None if the session has never had a user."""
+
+
+class OlderValues(msgspec.Struct, array_like=True, tag=2):
+    """A retained publication's `Kept.older`."""
+
+    sequences: list[int]
+
+
+Note = TypeVar("Note", DueWill, OlderValues)
+_decode = msgspec.msgpack.Decoder(DueWill | OlderValues).decode
+
+
+def save_note(about: PublicationId, note: DueWill | OlderValues) -> SaveValid:
+    return SaveValid(*remove_note(about), time_us=0, until_us=0, settled=False, payload=msgspec.msgpack.encode(note))
+
+
+def remove_note(about: PublicationId) -> RemoveValid:
+    return RemoveValid(about[0], about[1], -about[2])
+
+
+def is_note(row: SaveValid) -> bool:
+    return row.sequence < 0
+
+
+def stored_notes(recovered: Recovered, kind: type[Note]) -> dict[PublicationId, Note]:
+    notes = ((row, _decode(row.payload)) for row in filter(is_note, recovered.valid))
+    return {(row.publisher, row.instance, -row.sequence): note for row, note in notes if type(note) is kind}
