@@ -10,6 +10,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from cluster.config import Config
+from cluster.config.sinks import sink_of
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.journal import Journal, Recovered
 from cluster.connection_point.past.cuts import CutRequests
@@ -41,8 +42,9 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
+from cluster.health import BACKLOG_GAUGES
 from cluster.messages import Again, CutDone, Log, Offsets, PastRead, ReadPast, StoredSince
-from cluster.messages.ids import SESSION_MASK
+from cluster.messages.ids import SESSION_MASK, subscription_id
 from cluster.past import NOW, Past, split_past
 from cluster.wire import columns, frames
 from cluster.wire.sequences import Key
@@ -114,11 +116,18 @@ class Replays:
         """The subscriptions that may be able to deliver something, in the order of their turns."""
         self._reading: dict[int, Replay] = {}
         self._finished = FinishedLog()
+        self.queues: frozenset[int] = frozenset()
+        """The ids of the durable subscriptions, whose rows the exit points must not drop on a full disk."""
 
     def gauges(self) -> dict[str, int]:
         running = [one for one in self._sessions if one.failure is None]
         lag_us = max((self._clock.time_us - one.cursor.time_us for one in running if not one.is_live), default=0)
-        return {"past_subscriptions": len(running), "past_behind_seconds": max(lag_us, 0) // 1_000_000}
+        gauges = {"past_subscriptions": len(running), "past_behind_seconds": max(lag_us, 0) // 1_000_000}
+        for one in running:
+            if sink_of(client_id := self._sessions[one].client_id) and self._is_running(self._sessions[one], one):
+                values = zip(BACKLOG_GAUGES, (int(one.is_behind), *(one.gap_us or (0, 0))), strict=True)
+                gauges |= {f"{name}:{client_id}": value for name, value in values if value}
+        return gauges
 
     # Opening and closing ----------------------------------------------------------------------------------------------
 
@@ -189,6 +198,8 @@ class Replays:
             self._answer(session, replay)
             self._ready.pop(replay, None)
             replay.erase()
+            if session.durable is not None:
+                self.queues -= {subscription_id(session.key, number)}
 
     def forget(self, session: Session) -> None:
         """Stop all subscriptions of a session that has ended."""
@@ -209,6 +220,8 @@ class Replays:
     def _add(self, session: Session, replay: Replay) -> None:
         session.subscriptions.replays[replay.number] = replay
         self._sessions[replay] = session
+        if session.durable is not None:
+            self.queues |= {subscription_id(session.key, replay.number)}
 
     # Durable sessions -------------------------------------------------------------------------------------------------
 
@@ -398,6 +411,7 @@ class Replays:
             self._fail(session, replay, INCOMPLETE, f"{reason}; 'partial' accepts what is stored")
             return False
         replay.gaps += 1
+        replay.gap_us = min(replay.cursor.time_us, end_us), end_us
         if replay.reply is not None:
             replay.reply = replace(replay.reply, warning=reason)
         else:
