@@ -4,24 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import actors.storage.output_writer
 from actors.storage.output_writer import OutputWriter
 from cluster import OverloadedError
 from cluster.client import connect
-from cluster.messages import EXIT_POINT, Peer
+from cluster.messages import EXIT_POINT, AppendOutput, CutOutput, OutputCut, Peer, Stored
+from cluster.messages.ids import subscription_id
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim
 from cluster.output.reader import open_log
 from cluster.output.rows import Row, attributes_of
 from cluster.output.tidying import Tidying
 from cluster.output.verify import verify
+from cluster.wire.columns import UINT32, pack
 from tests.support.brokers.shells import Sockets
 from tests.support.output.commands import settings
+from tests.support.output.writer_process import matched
 from tests.support.output.written_rows import write_rows
 from tests.support.waiting import until
 
@@ -120,6 +125,23 @@ def test_no_room_is_told_to_those_who_asked_and_to_nobody_else(tmp_path: Path, m
         assert [row["sequence"] for row in rows_in(tmp_path / "output")] == [1, 4]
 
     asyncio.run(story())
+
+
+@pytest.mark.full
+def test_only_the_owed_runs_of_a_batch_wait_for_space_and_a_cut_waits_for_them(tmp_path, monkeypatch):
+    events, (run,), (hits,) = [], matched(1).runs, matched(1).hits
+    runs = [replace(run, publisher=name, count=1) for name in "abc"]
+    batch = replace(matched(1), runs=runs, hits=[replace(hits, numbers=pack(UINT32, [5, 6, 5]))])
+    with closing(OutputWriter(settings(tmp_path), 0, Claim(), emit=events.append, failed=events.append)) as writer:
+        fill(writer, monkeypatch)
+        writer.perform(AppendOutput(1, batch, False, frozenset({subscription_id(7, 6)})))
+        writer.perform(CutOutput(9, ()))
+        assert [(one.rows, one.owed) for one in writer.flush()] == [(2, (("b", 1, 1),))]
+        asyncio.run(until(lambda: events))  # the sealing thread has made a step
+        monkeypatch.undo()
+        writer.flush()
+        asyncio.run(until(lambda: Stored(1) in events and OutputCut(9, {0: 1}) in events))
+    assert [attributes_of(row) for row in rows_in(tmp_path / "output")] == [{"n": 2}]
 
 
 def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:
