@@ -16,8 +16,8 @@ import numpy as np
 from cluster.config.sections import MAX_COPIES, MAX_SLOTS
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER, Epoch, Member, Peer
-from cluster.view import View, tables_of
-from cluster.view.assignment import Grid, starting_tables
+from cluster.view import KEY_GROUPS, View, tables_of
+from cluster.view.assignment import Grid, moved_groups, starting_tables
 from cluster.wire.columns import Column
 
 Slots = dict[str, list[int]]
@@ -170,6 +170,10 @@ def next_view(
         groups: The maximum number of key groups to move. Each moves in all copies at once.
     """
     now, final = starting_tables(view.owners, wanted.grid), tables_of(owners)
+    if len(final) < len(view.copies):
+        # After an abort, a copy that is dropped now may be the reason why a matcher has some of its final groups.
+        in_place = np.setdiff1d(np.arange(KEY_GROUPS), moved_groups(view.owners, owners))
+        now[:, in_place] = final[:, in_place]
     moves = _spread(now, final)
     now[:, moves[:groups]] = final[:, moves[:groups]]
     members = [*view.members, *newcomers]

@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from typing import Any
 
+import numpy as np
 import pytest
 
 from cluster.coordinator.target import (
@@ -154,3 +155,11 @@ def test_where_nothing_is_to_be_done_there_is_no_next_view() -> None:
     assert steps(start, slots_of(start), 64) == []
     target = slots_of(start) | {CONNECTION_POINT: [0]}
     assert steps(start, target, 64, full=(1,)) == [], "everyone waits for the clients to move"
+
+
+def test_groups_of_a_half_filled_copy_are_kept_when_the_copy_is_dropped() -> None:
+    first, second = (np.repeat(np.uint16([0, 1]), [count, KEY_GROUPS - count]).tobytes() for count in (4000, 3000))
+    start = View(1, view(1, matchers=(0, 1)).members, first + second)
+    owners = reassign(first, [0, 1])
+    after = next_view(start, 2, single(slots_of(start)), owners, [], (), 100)
+    assert len(moved_groups(after.owners, owners)) == len(moved_groups(start.owners, owners)) - 100
