@@ -2,7 +2,6 @@
 
 import contextlib
 import shutil
-import subprocess
 
 import pytest
 
@@ -10,6 +9,7 @@ from actors.storage.database import StoreError
 from actors.uplink import outbox_file
 from actors.uplink.outbox_file import OutboxFile
 from cluster.uplink.store import DiskError, Numbered, Waiting
+from tests.support.disks import tmpfs
 
 
 @pytest.fixture
@@ -77,11 +77,8 @@ def test_a_backlog_gives_up_its_reserve_when_the_disk_is_full(store, tmp_path):
 
 
 @pytest.mark.parametrize("count", [1, 500, 20_000])
-def test_any_backlog_drains_when_another_file_has_filled_the_disk(tmp_path, request, count):
-    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs", tmp_path], capture_output=True).returncode:
-        pytest.skip("this user may not mount a tmpfs")
-    request.addfinalizer(lambda: subprocess.run(["umount", "--lazy", tmp_path], check=True))
-    with contextlib.closing(OutboxFile(tmp_path / "outbox.db")) as store:
+def test_any_backlog_drains_when_another_file_has_filled_the_disk(tmp_path, count):
+    with tmpfs(tmp_path, 32), contextlib.closing(OutboxFile(tmp_path / "outbox.db")) as store:
         with store.transaction():
             store.append([Waiting(place, None, bytes(200)) for place in range(1, count + 1)])
         with contextlib.suppress(OSError):

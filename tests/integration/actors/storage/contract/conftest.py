@@ -1,11 +1,10 @@
 """Fixtures that run a test against both stores, and that make a store fail."""
 
 import contextlib
-import errno
 import os
 import shutil
-import subprocess
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -16,6 +15,7 @@ from actors.storage import waiting
 from cluster.config import ClientPort, Config, StoreSettings
 from tests.integration.actors.storage.contract.proxy import Proxy
 from tests.support.brokers.shells import PATIENT
+from tests.support.disks import filled, tmpfs
 
 STORES = ["sqlite", "postgres"]
 
@@ -53,30 +53,15 @@ class SmallDisk:
     """A small file system that holds the store of `config`."""
 
     def __init__(self, path, config):
-        self._ballast = path / "ballast"
+        self.full = partial(filled, path)
         self.config = config
-
-    @contextlib.contextmanager
-    def full(self):
-        """Use up all free space until the block ends."""
-        with self._ballast.open("wb", buffering=0) as file, pytest.raises(OSError) as raised:  # noqa: PT011, PT012
-            while True:
-                file.write(bytes(1 << 20))
-        assert raised.value.errno == errno.ENOSPC
-        try:
-            yield
-        finally:
-            self._ballast.unlink()
 
 
 @pytest.fixture(params=STORES)
 def small_disk(request, tmp_path):
     """An empty store of each kind on a tmpfs. For PostgreSQL, the tmpfs holds the tables but not the log."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as undo:
-        mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", folder], capture_output=True)
-        if mounted.returncode:
-            pytest.skip("this user may not mount a tmpfs")
-        undo.callback(subprocess.run, ["umount", "--lazy", folder], check=True)
+        undo.enter_context(tmpfs(folder, 8))
         if request.param == "sqlite":
             yield SmallDisk(Path(folder), configured(folder))
             return

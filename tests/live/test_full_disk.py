@@ -1,0 +1,69 @@
+"""The mixed fleet against a real broker whose disk fills and empties, with restarts."""
+
+import asyncio
+import contextlib
+import os
+import signal
+
+import pytest
+
+from actors.process_table import with_descendants
+from bench.common.brokers import command_process
+from bench.common.servers import unused_port
+from bench.fleet.mixed import MixedFleet
+from tests.support.disks import filled, tmpfs
+from tests.support.waiting import until
+
+
+def end(process, number):
+    for pid in with_descendants([process.pid]) if number == signal.SIGKILL else [process.pid]:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+    process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["edge", "up"])
+def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
+    disk, port = tmp_path / "disk", unused_port()
+    settings = {"data_directory": str(disk / "data"), "output": {"path": str(disk / "output")}, "mqtt": {"port": port}}
+
+    def waits():
+        lines = (tmp_path / "stderr").read_text().splitlines()
+        return sum("connection_point 0 waits for disk space" in line for line in lines)
+
+    async def scenario():
+        async with contextlib.AsyncExitStack() as brokers:
+
+            async def start():
+                return (await brokers.enter_async_context(command_process(command, str(tmp_path), **settings)))[0]
+
+            process = await start()
+            async with MixedFleet(port, backoff_max_s=1) as fleet:
+                alone = (one.profile for one in fleet.clients if one.profile.persistent and not one.profile.bridge)
+                names = [one.devices[0].name for one in alone][::3]
+                for ending in (None, signal.SIGTERM, signal.SIGKILL):
+                    traffic, before = asyncio.create_task(fleet.run()), waits()
+                    with filled(disk):
+                        await until(lambda: waits() > before)  # noqa: B023
+                        for name in names:
+                            fleet.power_off(name)
+                            fleet.command(name)
+                        traffic.cancel()
+                        await fleet.run(rounds=5)
+                        if ending:
+                            await asyncio.to_thread(end, process, ending)
+                    process = await start() if ending else process
+                    for name in names:
+                        fleet.power_on(name)
+                    await fleet.run(rounds=3)
+                    verdict = await fleet.settle()
+                    assert not verdict.faults, f"{ending}: {verdict}"
+                print(verdict)
+                assert verdict.counts["wills"] >= 3 * len(names)
+                assert verdict.counts["queued"] == verdict.counts["refused"] == 0
+        assert not list(disk.rglob("*.damaged*"))
+
+    disk.mkdir()
+    with tmpfs(disk, 32):
+        asyncio.run(scenario())
