@@ -11,7 +11,7 @@ from tests.sim.detection import first_catch, is_catch
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.run import play
 from tests.sim.shrink import smallest
-from tests.support.selection import slow
+from tests.support.selection import soak
 from tests.unit.coordinator import test_recovery
 from tests.unit.exit_point import test_output
 
@@ -128,9 +128,9 @@ COSTLY = {
 
 
 def cases():
-    """Return each mutant that the simulator catches. Those that take long to catch are marked slow."""
+    """Return each mutant that the simulator catches. Those that take long to catch belong to the soak."""
     return [
-        name if name not in COSTLY and (name in KNOWN or mutant.seeds <= SEEDS) else slow(name)
+        name if name not in COSTLY and (name in KNOWN or mutant.seeds <= SEEDS) else soak(name)
         for name, mutant in sorted(MUTANTS.items())
         if name in KNOWN or mutant.seeds
     ]

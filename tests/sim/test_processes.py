@@ -16,7 +16,7 @@ def test_no_promise_is_broken(seed):
     assert outcome.failure is None, f"{outcome.story}\n--scenario 'processes*' --replay {seed}: {outcome.failure}"
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_processes_and_the_coordinator_crash_in_every_phase():
     phases = dict.fromkeys(("split", "merge"), ("STARTING", "PREPARING", "COPYING", "SWITCHING", "RETIRING"))
     phases["recovery"] = ("STARTING", "CONNECTING", "REBUILDING")
