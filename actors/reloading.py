@@ -22,7 +22,6 @@ from actors.edge.settings import load_edge_settings
 from actors.logs import Info
 from actors.sinks.supervisor import NOT_STARTED, reloaded_sinks, request_reload, wait_for_start
 from actors.startup.run_files import ConfigFile, RunFile, read_run_file, write_run_file
-from actors.storage.users_file import stamp_of
 from cluster.admin import Admin
 from cluster.config import Config, load_config, read_yaml
 from cluster.config.changes import (
@@ -37,6 +36,7 @@ from cluster.config.changes import (
     with_current_defaults,
 )
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.helpers.files import stamp_of
 
 MARKER_FILE = "reloaded"
 """A file in the data directory that each reload rewrites, so that the launcher need not poll the coordinator."""

@@ -294,10 +294,11 @@ def start_faults(waiting: Sequence[str], missed: Sequence[str], opened_s: float)
     return []
 
 
-def damage_faults(files: Iterable[object]) -> list[Fault]:
-    """Return the verdict on the damaged files that a start has moved aside."""
-    advice = "check the storage, and delete that file to clear this report"
-    return [Fault("broker", "storage", "lost", f"{one} was damaged, and its data are lost", advice) for one in files]
+def damage_fault(report: object, description: str = "") -> Fault:
+    """Return the verdict on a damaged file, given the path of its report (`actors/storage/damage.py`)."""
+    text = description or f"{report} was damaged, and data may be lost ({report}.txt has the details)"
+    advice = f"check the storage; then use `kittiwake restore` with a backup, or accept the loss and delete {report}*"
+    return Fault("broker", "storage", "lost", text, advice)
 
 
 def faults_in(status: Mapping[str, Any]) -> list[Fault]:

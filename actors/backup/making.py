@@ -6,7 +6,6 @@ whatever the databases refer to.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sqlite3
 import tempfile
@@ -21,7 +20,11 @@ import yaml
 from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupError, Index, open_archive
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import OUTPUT_FOLDER, ReferencedFiles
+from actors.storage.commit_records import read_record
+from actors.storage.damage import plain_files, read_checked
+from actors.storage.database import DamagedFile
 from actors.storage.ngsi_key import NGSI_KEY
+from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import AUTOSCALER_FILE
 from actors.storage.stored_users import WEB_SECRET
 from cluster.config import USERS_FILE, Config, load_config
@@ -59,6 +62,8 @@ def make_backup(
             _check_target(file, replaces)
             draft.replace(file)
         sync_folder(file.parent)
+    except DamagedFile as error:
+        raise BackupError(f"no backup was written: {error}") from error
     except sqlite3.Error as error:
         raise BackupError(f"no backup was written: {file.parent}: {error}") from error
     except OSError as error:
@@ -95,7 +100,9 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
     time = datetime.now(UTC).isoformat(timespec="seconds")
     if config.store.url is None:
         directory, users = config.directory, config.users_file.absolute()
+        records = database_records(directory)
         databases = copy_databases(directory, folder)
+        check_copies(folder, records)
     else:
         from actors.backup.store import export_store  # needs psycopg
 
@@ -106,13 +113,14 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
             output.use_export(folder)
     if output is not None:
         output.finish()
-    for path in sorted(directory.glob("dead-letters-*.jsonl*")):  # a file comes before its rotated predecessor
-        with contextlib.suppress(FileNotFoundError):
-            lines = path.read_bytes()
-            archive.add(path.name, [lines[: lines.rfind(b"\n") + 1]])
-    for name in SMALL_FILES:
-        with contextlib.suppress(FileNotFoundError):
-            archive.add_file(name, directory / name)
+    letters = sorted(
+        one for one in plain_files(directory) if ".jsonl" in one.name
+    )  # each before its rotated predecessor
+    for path in (*letters, *(directory / name for name in SMALL_FILES)):
+        if (content := read_checked(path, is_owner=False)) is not None:
+            archive.add(path.name, [content[: content.rfind(b"\n") + 1] if path in letters else content])
+        elif read_record(path):
+            notes.append(f"{path.name} is damaged, and was left out")
     if users.exists():
         referenced.add_users(users)
     elif config.users is not None:

@@ -56,13 +56,16 @@ def rename_sessions(directory: Path) -> None:
                     fields += [[]] * (_NAME + 1 - len(fields))
                     fields[_NAME] = names[client_id]
                     database.execute("UPDATE sessions SET state = ? WHERE session = ?", (_encode(fields), session))
-                    if client_id.startswith(PUBLISHER_PREFIX):
-                        _skip_numbers(database, session, emitted + part_of(client_id)[1] * NUMBERS_APART)
+                    skip_result_numbers(database, session, client_id, emitted)
         except sqlite3.Error as error:
             raise BackupError(f"cannot restore {path.name}: {error}") from error
 
 
-def _skip_numbers(database: sqlite3.Connection, session: int, emitted: int) -> None:
+def skip_result_numbers(database: sqlite3.Connection, session: int, client_id: str, now_us: int) -> None:
+    """If the session is a condition's, continue its result numbers from the current time."""
+    if not client_id.startswith(PUBLISHER_PREFIX):
+        return
+    emitted = now_us + part_of(client_id)[1] * NUMBERS_APART
     heads = "SELECT number, record FROM fold_records WHERE session = ? AND key = ?"
     for number, record in database.execute(heads, (session, HEAD)).fetchall():
         if len(fields := _fields(record)) > _EMITTED:

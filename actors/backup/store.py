@@ -16,12 +16,13 @@ from typing import Any
 
 from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
+from actors.storage.checksums import Table
 from actors.storage.postgres import Postgres
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_coordinator import STATE_DOCUMENT
 from actors.storage.postgres_sessions import is_text
 from actors.storage.session_store import DeadLetters, SessionStore, dead_letters_path, sessions_path
-from actors.storage.session_tables import DELIVERIES, SESSIONS, TABLES, Table
+from actors.storage.session_tables import DELIVERIES, SESSIONS, TABLES
 from actors.storage.store import CoordinatorStore, store_path
 from actors.storage.stored_users import USERS, decode_users
 from cluster.config import USERS_FILE, Config

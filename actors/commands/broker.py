@@ -27,10 +27,10 @@ from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
 from actors.status_text import copied_grid, grid_words, lost_members
 from actors.storage.stored_users import local_users_warning, users_reader
-from actors.storage.users_file import stamp_of
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config, read_yaml
 from cluster.errors import KittiwakeError
+from cluster.helpers.files import stamp_of
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.quantities import duration_text, plural
 from cluster.messages import MATCHER

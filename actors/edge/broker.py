@@ -23,8 +23,8 @@ from actors.runtime.start import start_coordinator
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.obstacles import check_start
 from actors.startup.run_files import RunFile, mark_ending, remove_run_file, write_run_file
-from actors.storage.damage import damaged_files, replace_damaged_state
 from actors.storage.session_stores import delete_sessions
+from actors.storage.start_check import replace_damaged_state
 from actors.storage.store import CoordinatorStore, store_path
 from actors.storage.users_file import UsersFile
 from actors.supervision.lock_succession import TAKE_S, CoordinatorLock
@@ -32,9 +32,7 @@ from cluster.client.address import join_url, parse_address
 from cluster.config import Config
 from cluster.config.changes import with_changes
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.start_gate import UPLINK
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.health import damage_faults
 from cluster.index import warm
 from cluster.messages import COORDINATOR_PEER, Drain, Received
 from cluster.metrics.series import Series
@@ -191,8 +189,6 @@ async def single_process_broker(
             stack.push_async_callback(asyncio.to_thread, seal_output, config, 0.0)
             stack.enter_context(join_output(config))
         broker = SingleProcessBroker(config, store, awaited)
-        if UPLINK not in awaited and damaged_files(config.directory):  # otherwise the uplink reports them
-            broker.coordinator.health.host_faults = lambda: damage_faults(damaged_files(config.directory))
         await broker._start(users, more_series, stack)
         yield broker
 

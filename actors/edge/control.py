@@ -54,7 +54,7 @@ class UplinkReport(msgspec.Struct, frozen=True):
         if down is not None:
             if not down.source_connected and not self.up.connected:
                 down = replace(down, problems=[])  # it is the same outage, which the first flow reports
-            flows.append(uplink_flow(kind, f"from {self.destination}", down))
+            flows.append(uplink_flow(kind, f"from {self.destination}", replace(down, damaged=[])))
         return flows
 
     def lines(self) -> list[str]:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from actors.storage.damage import read_checked
 from actors.storage.users_file import stamp_of
 from cluster.config import read_lines, settings_from
 from cluster.errors import ConfigError
@@ -29,9 +30,9 @@ POLL_S = 0.25
 def site_salt(directory: Path) -> bytes:
     """Return the secret with which the privacy rules hash keys. The first call creates it in the data directory."""
     path = directory / SALT_FILE
-    if not path.exists():
+    while not (salt := read_checked(path)):
         replace_file(path, secrets.token_hex(16).encode(), keeps_owner=True)
-    return path.read_bytes()
+    return salt
 
 
 class PrivacyFile:

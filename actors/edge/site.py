@@ -162,7 +162,8 @@ class Site:
             async def keep_reporting() -> None:
                 while True:  # the first report admits the publishers
                     with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
-                        await admin._receivers(status().flows("uplink"))
+                        now = status()  # the coordinator finds the damaged files itself
+                        await admin._receivers(replace(now, up=replace(now.up, damaged=[])).flows("uplink"))
                     await asyncio.sleep(REPORT_S)
 
             stack.callback(asyncio.create_task(keep_reporting()).cancel)

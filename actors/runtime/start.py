@@ -29,6 +29,7 @@ from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
+from actors.storage.damage import storage_faults
 from actors.storage.lease import find_coordinator, run_id
 from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
@@ -133,6 +134,8 @@ async def start_coordinator(
     shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
     shell.directory = None if config is None else config.directory
     shell.persists_to_disk = config is not None and config.store.url is None
+    if config is not None:
+        machine.health.host_faults = lambda: storage_faults(config.directory)
     clocked = Clocked(machine, measures)
     address = host, await shell.listen(host, port, None if config is None else config.lanes)
     try:

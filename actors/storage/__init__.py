@@ -1,6 +1,12 @@
 """The cluster's persistent state: files in the data directory, or tables in PostgreSQL.
 
 database       opens SQLite files, and runs transactions
+checked_database  a SQLite file that notices damage, and continues with its sound rows
+checksums      writes and verifies the checksums of rows
+commit_records records how far each file was written
+damage         keeps and reports damaged files
+start_check    checks a whole data directory
+session_repair marks the sessions that damage has left with a gap
 postgres       connects to PostgreSQL, and fences its writers
 postgres_connection  one connection to the primary: atomic calls, and the detection of a failover
 store          the coordinator's state and its history of operations, in SQLite

@@ -1,119 +1,127 @@
-"""Moves damaged databases aside, so that an unattended gateway or link starts without them.
+"""Keeps damaged files, and reports them for the health verdict.
 
-Only a file whose content is invalid is moved. One that is locked, unreadable or of a newer format still stops the
-start, because its data are intact.
+A report is a file `NAME.damaged-N` in the data directory, which has the damaged content if there was any, and its
+description in `NAME.damaged-N.txt`. Any process can therefore report, a report survives restarts, and the operator
+clears it by deleting the file.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
+import itertools
 import logging
-import secrets
-import sqlite3
 import time
-from collections.abc import Callable
-from functools import partial
+import zlib
 from pathlib import Path
-from typing import TypeVar
 
-import msgspec
-
-from actors.storage.database import DamagedFile, StoreError
-from actors.storage.session_store import SessionFiles, sessions_path, slots_in
-from actors.storage.store import CoordinatorStore, store_path
-from cluster.coordinator.stored_state import encode_state
-from cluster.health import OUTBOX_RECENT_S
-from cluster.helpers.files import sync_folder
-from cluster.output import manifest
-from cluster.output.continuity import REMEDY, check_manifests
-from cluster.output.disk import LocalDisk
-from cluster.output.errors import OutputError
+from actors.storage.commit_records import delete_records, read_record, record_content, record_path, recorded_files
+from cluster.health import OUTBOX_RECENT_S, Fault, damage_fault
+from cluster.helpers.files import stamp_of, sync_folder
 
 _MARK = ".damaged-"
-_JOURNALS = ("-wal", "-journal")
+_PLAIN_FILES = {
+    "dead-letters-*.jsonl": "its dead letters can no longer be listed or resent",
+    "dead-letters-*.jsonl.1": "its dead letters can no longer be listed or resent",
+    "autoscaler.json": "the autoscaler's mode and pause are lost",
+    "privacy.salt": "hashed keys differ from the earlier ones",
+    "ngsi.key": "earlier NGSI subscriptions and acknowledgements of alarms cannot be read",
+}
+"""The files other than databases that have commit records, and the effect of their damage."""
 
-T = TypeVar("T")
 log = logging.getLogger("kittiwake")
 
 
-def _is_damage(error: BaseException | None) -> bool:
-    if isinstance(error, sqlite3.Error):
-        return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-    return error is not None and (isinstance(error, DamagedFile | msgspec.DecodeError) or _is_damage(error.__cause__))
+def _describe(directory: Path, name: str, text: str) -> Path:
+    """Log and store a report's text, and return the report's unused path."""
+    paths = (directory / f"{name}{_MARK}{number}" for number in itertools.count(1))  # a clock may repeat its times
+    report = next(one for one in paths if not one.exists() and not Path(f"{one}-wal").exists())
+    log.error("%s; see %s", text, report)
+    with contextlib.suppress(OSError):  # on a full disk, the name alone reports it
+        Path(f"{report}.txt").write_text(f"{text}\n", encoding="utf-8")
+    return report
 
 
-def open_or_replace(path: Path, open_file: Callable[[], T], lost: str) -> tuple[T, str]:
-    """Call `open_file`. If the database is damaged, move it aside, log that, and call `open_file` again.
+def _description(report: Path) -> str:
+    with contextlib.suppress(OSError):
+        return Path(f"{report}.txt").read_text(encoding="utf-8", errors="replace").strip()
+    return ""
+
+
+def set_aside(path: Path, text: str) -> str:
+    """Turn a damaged or missing file or folder into a report, and return a message about it. Raises OSError."""
+    report = _describe(path.parent, path.name, text)
+    for suffix in ("-wal", "-journal", ""):  # the journals first, or a crash would leave them to the new database
+        with contextlib.suppress(FileNotFoundError):
+            Path(f"{path}{suffix}").rename(f"{report}{suffix}")
+    report.touch(0o600)
+    sync_folder(path.parent)
+    return f"{text}; see {report}"
+
+
+def report_damage(directory: Path, path: Path | str, text: str) -> None:
+    """Report a file without moving it, unless that report exists. `text` continues a sentence after the path."""
+    name, text = Path(path).name, f"{path} {text}"
+    with contextlib.suppress(OSError):  # the log has it
+        if not any(one.name.startswith(name) and _description(one) in (text, "") for one in damaged_files(directory)):
+            _describe(directory, name, text).touch(0o600)
+            sync_folder(directory)
+
+
+def plain_files(directory: Path) -> list[Path]:
+    """Return the existing or recorded files that `read_checked` covers."""
+    return sorted({path for one in _PLAIN_FILES for path in (*directory.glob(one), *recorded_files(directory, one))})
+
+
+def read_checked(path: Path, *, is_owner: bool = True) -> bytes | None:
+    """Return a plain file's content, or None if it is missing or damaged, and report damage. Raises OSError.
+
+    An altered key is reported but returned: a new one is no better, and the operator may have put the right one back.
 
     Args:
-        lost: What the file held, for the message.
-
-    Returns:
-        The result of `open_file`, and the message, or "" if the file was intact.
+        is_owner: Whether no other process writes the file. Its owner moves it aside, or else renews its record.
     """
-    try:
-        return open_file(), ""
-    except Exception as error:
-        if not _is_damage(error):
-            raise
-        reason = str(error).removeprefix(f"{path}: ").partition("\n")[0]
-    number = 1
-    while (aside := path.with_name(f"{path.name}{_MARK}{number}")).exists():  # a gateway's clock may repeat its times
-        number += 1
-    try:
-        for suffix in (*_JOURNALS, ""):  # the journals first, or a crash would leave them to the new database
-            with contextlib.suppress(FileNotFoundError):
-                Path(f"{path}{suffix}").rename(f"{aside}{suffix}")
-        aside.touch()
-        sync_folder(path.parent)
-    except OSError as error:
-        raise StoreError(f"{path} is damaged ({reason}), and cannot be moved aside: {error}") from error
-    message = f"{path.name} was damaged ({reason}), and is now {aside}; {lost} are lost"
-    log.error("%s", message)
-    return open_file(), message
-
-
-def replace_damaged_state(directory: Path, output: Path | None = None) -> None:
-    """Move a stopped broker's damaged databases aside. The caller must own the directory. Raises StoreError.
-
-    Args:
-        output: The folder of the matched output. If it is in `directory`, a damaged, missing or outdated manifest
-            moves all of it aside, because no writer continues such a log.
-    """
-
-    def read_manifests(disk: LocalDisk) -> None:
-        try:
-            check_manifests(disk, disk)
-        except OutputError as error:
-            if error.expected == manifest.FORMAT:  # a newer version has written it
-                raise
-            raise DamagedFile(str(error).removesuffix(f"; {REMEDY}")) from error
-
-    def read_coordinator() -> None:
-        with contextlib.closing(CoordinatorStore(store_path(directory))) as store:
-            store.read()
-
-    def read_sessions(slot: int) -> None:
-        with contextlib.closing(SessionFiles(directory, slot, 0)) as files:
-            files.read()
-
-    open_or_replace(store_path(directory), read_coordinator, "the broker's id and the conditions defined at run time")
-    for slot in slots_in(directory):
-        lost = "its durable sessions, rule state and retained publications"
-        if open_or_replace(sessions_path(directory, slot), partial(read_sessions, slot), lost)[1]:
-            with contextlib.closing(CoordinatorStore(store_path(directory))) as store:
-                if (state := store.read()[0]) is not None:
-                    state.lineage = secrets.token_hex(8)  # so that uplinks send their retained values again
-                    store.write(encode_state(state), None)
-    if output is not None and output.parent == directory and output.is_dir():
-        open_or_replace(output, partial(read_manifests, LocalDisk(output)), "the rows that replays could read")
+    record, content = read_record(path), None
+    with contextlib.suppress(FileNotFoundError):
+        content = path.read_bytes()
+    if record and zlib.crc32((content or b"")[: record.position]) != record.identity:
+        if read_record(path) != record:  # its owner has just replaced it
+            return read_checked(path, is_owner=is_owner)
+        effect = next((text for pattern, text in _PLAIN_FILES.items() if path.match(pattern)), "its data are lost")
+        text = f"was damaged (it is {'missing' if content is None else 'altered or cut short'}); {effect}"
+        if not (path.suffix in (".key", ".salt") and len((content or b"").strip(b"\0")) >= record.position):
+            content = None
+        if is_owner and content is None:
+            set_aside(path, f"{path.name} {text}")
+            delete_records(path)
+        else:
+            report_damage(path.parent, path.name, text)
+    if is_owner and content:
+        record_content(path, content)
+    return content
 
 
 def damaged_files(directory: Path) -> list[Path]:
-    """Return the databases that were recently moved aside in a data directory, and have not been deleted."""
+    """Return the recent reports in a data directory."""
     found = []
     for path in sorted(directory.glob(f"*{_MARK}*[0-9]")):
         with contextlib.suppress(OSError):
             if abs(time.time() - path.stat().st_mtime) < OUTBOX_RECENT_S:
                 found.append(path)
     return found
+
+
+@functools.lru_cache
+def _check_once(path: Path, *_stamps: object) -> None:
+    with contextlib.suppress(OSError):
+        read_checked(path, is_owner=False)
+
+
+def storage_faults(directory: Path) -> list[Fault]:
+    """Return the verdict on a running broker's files."""
+    for path in plain_files(directory):
+        # A record is written after its file, so only a file that is newer or shorter than its record is read.
+        record, recorded, stamp = read_record(path), stamp_of(record_path(path)), stamp_of(path)
+        if record and recorded and (stamp is None or stamp[0] > recorded[0] or stamp[1] < record.position):
+            _check_once(path, stamp, recorded)
+    return [damage_fault(one, _description(one)) for one in damaged_files(directory)]

@@ -59,6 +59,49 @@ class _Database(sqlite3.Connection):
             self.execute(f"PRAGMA wal_autocheckpoint = {0 if is_copied else CHECKPOINT_PAGES}").fetchall()
 
 
+def is_damage(error: BaseException) -> bool:
+    """Return whether an error of a valid query is due to the file's content, and not to locks, rights or the disk."""
+    code = getattr(error, "sqlite_errorcode", 0)
+    kinds = sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG
+    return code & 0xFF in kinds or code == sqlite3.SQLITE_IOERR_SHORT_READ or isinstance(error, UnicodeDecodeError)
+
+
+@contextlib.contextmanager
+def store_errors(path: Path) -> Iterator[None]:
+    """Turn the block's errors into a StoreError that names the file."""
+    try:
+        yield
+    except (OSError, sqlite3.Error) as error:
+        hint = f": another process has it open{lock_left_at(path)}" if "is locked" in str(error) else ""
+        raise StoreError(f"{path}: {error}{hint}") from error
+
+
+def connect(path: Path, file_format: int, *, timeout_s: float) -> sqlite3.Connection:
+    """Open or create a database, even a damaged one, without writing to it. The arguments are `open_database`'s."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # SQLite would create the file world-readable. Its journal and WAL inherit the file's mode.
+    os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
+    path.chmod(0o600)
+    # Autocommit, so only `transaction` starts a transaction. Different threads may use it, one at a time.
+    database = sqlite3.connect(
+        path, timeout=timeout_s, isolation_level=None, check_same_thread=False, factory=_Database
+    )
+    database.marker = path.with_name(BACKUP_MARKER)
+    database.text_factory = lambda text: text.decode(errors="replace")  # altered text must not hide the rows after it
+    try:
+        # Set this before the WAL is opened, so that SQLite needs no shared memory and locks out other processes.
+        database.execute("PRAGMA locking_mode = EXCLUSIVE")
+        database.execute("PRAGMA temp_store = MEMORY")  # or undo journals would be files outside the data directory
+        (version,) = database.execute("PRAGMA user_version").fetchone()
+        if not 0 <= version <= file_format:
+            raise StoreError(f"{path}: {newer_format(version, file_format)}")
+    except BaseException as error:
+        if not is_damage(error):
+            database.close()
+            raise
+    return database
+
+
 def open_database(path: Path, file_format: int, script: str, *, timeout_s: float) -> sqlite3.Connection:
     """Open or create a database, and lock it exclusively until it is closed. Raises StoreError.
 
@@ -68,42 +111,15 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         script: SQL that sets the pragmas and creates any missing tables.
         timeout_s: How long to wait for another process to release the file.
     """
-    try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        # SQLite would create the file world-readable. Its journal and WAL inherit the file's mode.
-        os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
-        path.chmod(0o600)
-        if 0 < path.stat().st_size < HEADER_BYTES:
-            raise DamagedFile(f"{path}: file is torn")  # SQLite would treat it as an empty database
-        # Autocommit, so only `transaction` starts a transaction. Different threads may use it, one at a time.
-        database = sqlite3.connect(
-            path, timeout=timeout_s, isolation_level=None, check_same_thread=False, factory=_Database
-        )
-        database.marker = path.with_name(BACKUP_MARKER)
-    except (OSError, sqlite3.Error) as error:
-        raise StoreError(f"{path}: {error}") from error
-    try:
-        # Set this before the WAL is opened, so that SQLite needs no shared memory and locks out other processes.
-        database.execute("PRAGMA locking_mode = EXCLUSIVE")
-        (version,) = database.execute("PRAGMA user_version").fetchone()
-        if not 0 <= version <= file_format:
-            raise StoreError(f"{path}: {newer_format(version, file_format)}")
-        database.executescript(script)
-        database.execute(f"PRAGMA user_version = {file_format}")
-        trouble = database.execute("PRAGMA quick_check(1)").fetchone()[0]
-        if trouble != "ok":
-            raise DamagedFile(f"{path}: {trouble}")
-    except BaseException as error:
-        database.close()
-        if isinstance(error, sqlite3.Error):
-            raise StoreError(f"{path}: {_explained(path, error)}") from error
-        raise
+    with store_errors(path):
+        database = connect(path, file_format, timeout_s=timeout_s)
+        try:
+            database.executescript(script)
+            database.execute(f"PRAGMA user_version = {file_format}")
+        except BaseException:
+            database.close()
+            raise
     return database
-
-
-def _explained(path: Path, error: sqlite3.Error) -> str:
-    text = str(error)
-    return f"{text}: another process has it open{lock_left_at(path)}" if "locked" in text else text
 
 
 def lock_left_at(path: Path) -> str:
@@ -132,7 +148,7 @@ def transaction(database: sqlite3.Connection) -> Iterator[None]:
     """Run the block in one durable transaction, and roll back if it raises. Raises sqlite3.Error."""
     if isinstance(database, _Database):
         database.follow_backup()
-    database.execute("BEGIN IMMEDIATE")
+    database.execute("BEGIN")  # the file is locked already, and IMMEDIATE would also start one for the triggers' schema
     try:
         yield
         database.execute("COMMIT")

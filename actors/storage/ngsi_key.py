@@ -6,6 +6,7 @@ import asyncio
 import secrets
 from pathlib import Path
 
+from actors.storage.damage import read_checked
 from actors.storage.shared_store import open_store
 from actors.storage.users_file import locked
 from cluster.config import Config
@@ -23,9 +24,9 @@ async def ngsi_key(config: Config) -> bytes:
         return await asyncio.to_thread(_stored_key, config, new)
     try:
         async with locked(path):
-            if not path.exists():
+            while not (key := read_checked(path)):
                 replace_file(path, new, keeps_owner=True)
-        return path.read_bytes().strip()
+        return key.strip()
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from error
 

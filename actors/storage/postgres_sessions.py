@@ -16,6 +16,7 @@ from contextlib import closing
 from itertools import accumulate
 from typing import Any
 
+from actors.storage.checksums import Row, Table
 from actors.storage.database import Fenced, StoreError
 from actors.storage.postgres import Ownership, Postgres, Statement
 from actors.storage.session_tables import (
@@ -28,8 +29,6 @@ from actors.storage.session_tables import (
     TOOK_KEPT,
     Changes,
     Condition,
-    Row,
-    Table,
     recover,
 )
 from cluster.config import Config

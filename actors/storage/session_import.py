@@ -21,6 +21,7 @@ from cluster.connection_point.journal import (
     SaveSession,
     Write,
 )
+from cluster.connection_point.notes import is_note
 
 BATCH_BYTES = 8 << 20
 ROW_BYTES = 100
@@ -47,7 +48,9 @@ def import_sessions(source: Path, config: Config) -> list[str]:
             store.write([DeadLetter(line) for line in letters])  # in one batch, so the size limit deletes none
             if store.read() != saved or postgres_sessions.read_dead_letters(config, slot) != letters:
                 raise StoreError(f"the sessions of slot {slot} differ after they were copied to the store")
-        totals.update(sessions=len(saved.sessions), valid=len(saved.valid), letters=len(letters))
+        totals.update(
+            sessions=len(saved.sessions), valid=sum(not is_note(one) for one in saved.valid), letters=len(letters)
+        )
     return [
         f"durable sessions: {totals['sessions']:,}, retained publications: {totals['valid']:,}, "
         f"dead letters: {totals['letters']:,}"

@@ -11,38 +11,40 @@ duplicate a line but never lose one. At its size limit the file is renamed to `.
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import re
 import sqlite3
 from collections.abc import Sequence
-from itertools import chain
 from pathlib import Path
 
-from actors.storage.database import StoreError, open_database, transaction
+from actors.storage.checked_database import CheckedDatabase
+from actors.storage.checksums import Layout, Table, put
+from actors.storage.commit_records import CommitRecord, delete_records, read_record, record_content, recorded_files
+from actors.storage.damage import read_checked
+from actors.storage.database import StoreError
+from actors.storage.session_repair import repair_sessions
 from actors.storage.session_tables import (
     DELIVERIES,
     ORDERED,
+    SEGMENTS,
+    SESSIONS,
+    TABLES,
     TOOK,
     TOOK_KEPT,
     Changes,
-    Row,
-    Table,
     recover,
 )
+from cluster.connection_point.durable.entries import decode_entries
+from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import Stamp, stamp_of, sync_folder
 
 FORMAT = 6
 """The version of the session database's format. Files of all earlier versions can still be opened."""
-ROWS_PER_STATEMENT = 64
-"""Maximum number of rows in one INSERT statement."""
 
-# A statement with several rows keeps an undo journal, which would otherwise be a file outside the data directory.
 _OPEN = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
-PRAGMA temp_store = MEMORY;
 CREATE TABLE IF NOT EXISTS sessions (session INTEGER PRIMARY KEY, state BLOB NOT NULL, deliveries BLOB);
 CREATE TABLE IF NOT EXISTS marks (
     session INTEGER NOT NULL, publisher TEXT NOT NULL, instance BLOB NOT NULL, sequence INTEGER NOT NULL,
@@ -72,6 +74,25 @@ CREATE TABLE IF NOT EXISTS withdrawals (
     PRIMARY KEY (publisher, instance, sequence)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL);
 """
+LAYOUT = Layout(
+    FORMAT,
+    _OPEN,
+    TABLES,
+    "segments_last",
+    ("DROP INDEX segments_last", "CREATE UNIQUE INDEX IF NOT EXISTS segments_key ON segments (session, last)"),
+    repair_sessions,
+    {
+        SESSIONS: lambda row: decode_state(row[-1]),
+        DELIVERIES: lambda row: decode_deliveries(row[-1]),
+        SEGMENTS: lambda row: decode_entries(row[-1]),
+    },
+)
+
+
+def session_files(directory: Path) -> list[Path]:
+    """Return the session databases that the directory has, or should have."""
+    paths = {*directory.glob("sessions-*.db"), *recorded_files(directory)}
+    return sorted(path for path in paths if re.fullmatch(r"sessions-\d+\.db", path.name))
 
 
 def sessions_path(directory: Path, slot: int) -> Path:
@@ -96,15 +117,18 @@ def read_dead_letters(directory: Path, slot: int | None = None) -> list[bytes]:
     for number in slots_in(directory) if slot is None else [slot]:
         newer = dead_letters_path(directory, number)
         for path in (newer.with_name(f"{newer.name}.1"), newer):
-            with contextlib.suppress(FileNotFoundError):
-                lines += path.read_bytes().split(b"\n")[:-1]  # without a last line that is still being written
+            content = read_checked(path, is_owner=False) or b""
+            lines += content.split(b"\n")[:-1]  # without a last line that is still being written
     return lines
 
 
 def delete_sessions(directory: Path) -> None:
     """Delete the session databases of all connection points, which must be stopped. Dead letters are kept."""
+    delete_records(*session_files(directory))
     for path in directory.glob("sessions-*.db*"):
-        if re.fullmatch(r"sessions-\d+\.db(-wal|-shm|-journal)?", path.name):  # not a copy, or a file set aside
+        if re.fullmatch(
+            r"sessions-\d+\.db(-wal|-shm|-journal|\.rebuilt)?", path.name
+        ):  # not a copy, or a file set aside
             path.unlink(missing_ok=True)
 
 
@@ -114,27 +138,36 @@ class DeadLetters:
     def __init__(self, path: Path, limit_bytes: int) -> None:
         self._path = path
         self._limit = limit_bytes
+        self._stamp: Stamp = None  # the file as this object has left it
 
     def add(self, lines: list[bytes]) -> None:
         """Durably append the lines, all or none. Raises OSError."""
         data = b"".join([line + b"\n" for line in lines])
+        if stamp_of(self._path) != self._stamp or not self._stamp:
+            read_checked(self._path)  # new letters must not join a damaged file
         with contextlib.suppress(FileNotFoundError):
             size = self._path.stat().st_size
             if size and size + len(data) > self._limit:
-                self._path.replace(self._path.with_name(f"{self._path.name}.1"))
+                older = self._path.with_name(f"{self._path.name}.1")
+                delete_records(self._path, older)
+                read_checked(self._path.replace(older))
         file = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         size = os.fstat(file).st_size
         try:
             if not size:
                 sync_folder(self._path.parent)  # the file is new, and its predecessor may have been renamed
-            while data:
-                data = data[os.write(file, data) :]
+            rest = data
+            while rest:
+                rest = rest[os.write(file, rest) :]
             os.fsync(file)
         except OSError:
             os.ftruncate(file, size)
             raise
         finally:
             os.close(file)
+        if (record := read_record(self._path) or CommitRecord(0, 0)).position == size:
+            record_content(self._path, data, record)
+            self._stamp = stamp_of(self._path)
 
 
 class SessionStore:
@@ -145,26 +178,32 @@ class SessionStore:
         self._path = path
         self._dead_letters = dead_letters
         self._added: list[bytes] = []  # dead letters already written for a transaction that then failed
-        self._database = open_database(path, FORMAT, _OPEN, timeout_s=5.0)
+        self._file = CheckedDatabase(path, LAYOUT, timeout_s=5.0)
         try:
-            self._used: dict[Table, int] = {
-                table: self._database.execute(f"SELECT ifnull(max(used), 0) FROM {table.name}").fetchone()[0]
-                for table in ORDERED
-            }
-            self._delete_old_publishers(self._used[TOOK])
-            # Orphaned by a crash while a subscription was closing, or by an older release without this table.
-            self._database.execute(
-                "DELETE FROM fold_records WHERE NOT EXISTS (SELECT 1 FROM subscriptions AS held "
-                "WHERE held.session = fold_records.session AND held.number = fold_records.number)"
-            )
+            with self._file.transaction() as database:
+                self._used: dict[Table, int] = {
+                    table: database.execute(f"SELECT ifnull(max(used), 0) FROM {table.name}").fetchone()[0]
+                    for table in ORDERED
+                }
+                self._delete_old_publishers(self._used[TOOK])
+                # Orphaned by a crash while a subscription was closing, or by an older release without this table.
+                database.execute(
+                    "DELETE FROM fold_records WHERE NOT EXISTS (SELECT 1 FROM subscriptions AS held "
+                    "WHERE held.session = fold_records.session AND held.number = fold_records.number)"
+                )
         except sqlite3.Error as error:
-            self._database.close()
+            self._file.close()
             raise StoreError(f"{path}: {error}") from error
+
+    @property
+    def _database(self) -> sqlite3.Connection:
+        return self._file.connection
 
     def read(self) -> Recovered:
         """Load the whole database. Raises StoreError."""
         try:
-            return recover(lambda table: self._database.execute(f"SELECT {', '.join(table.columns)} FROM {table.name}"))
+            with self._file.lock:
+                return recover(lambda one: self._database.execute(f"SELECT {', '.join(one.columns)} FROM {one.name}"))
         except (sqlite3.Error, KeyError, TypeError) as error:
             raise StoreError(f"{self._path}: {error!r}") from error
 
@@ -178,12 +217,12 @@ class SessionStore:
             if changes.dead_letters and changes.dead_letters != self._added:
                 self._dead_letters.add(changes.dead_letters)
                 self._added = changes.dead_letters
-            with transaction(self._database):
+            with self._file.transaction():
                 for table, condition, rows in changes.deletions():
                     where = " AND ".join(f"{column} {operator} ?" for column, operator in condition)
                     self._database.executemany(f"DELETE FROM {table.name} WHERE {where}", rows)
                 for table, rows in changes.rows.items():
-                    self._put(table, rows)
+                    put(self._database, table, rows)
                 if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
                     self._delete_old_publishers(changes.used[TOOK])
             self._added, self._used = [], changes.used
@@ -193,30 +232,8 @@ class SessionStore:
     def _delete_old_publishers(self, used: int) -> None:
         self._database.execute("DELETE FROM took WHERE used <= ?", (used - TOOK_KEPT,))
 
-    def _put(self, table: Table, rows: list[Row]) -> None:
-        """Insert or replace rows. A statement takes many, because `executemany` waits for the GIL after each row."""
-        if table is DELIVERIES:
-            self._database.executemany("UPDATE sessions SET deliveries = ?2 WHERE session = ?1", rows)
-            return
-        first = 0
-        while first < len(rows):
-            # Each row count needs its own prepared statement and sqlite3 caches only 128, so counts are powers of two.
-            count = min(ROWS_PER_STATEMENT, 1 << (len(rows) - first).bit_length() - 1)
-            self._database.execute(_upsert(table, count), list(chain.from_iterable(rows[first : first + count])))
-            first += count
-
     def close(self) -> None:
-        self._database.close()
-
-
-@functools.cache
-def _upsert(table: Table, count: int) -> str:
-    values = ", ".join([f"({', '.join('?' * len(table.columns))})"] * count)
-    replace = ", ".join(f"{column} = excluded.{column}" for column in table.values)
-    return (
-        f"INSERT INTO {table.name} ({', '.join(table.columns)}) VALUES {values} "
-        f"ON CONFLICT ({', '.join(table.key)}) DO UPDATE SET {replace}"
-    )
+        self._file.close()
 
 
 class SessionFiles:
@@ -230,7 +247,7 @@ class SessionFiles:
         self._store: SessionStore | None = None
 
     def read(self) -> Recovered:
-        return self._opened().read() if self._path.exists() else Recovered([], [], [], [])
+        return self._opened().read() if self._path.exists() or read_record(self._path) else Recovered([], [], [], [])
 
     def write(self, writes: Sequence[Write]) -> None:
         if not all(isinstance(write, RemovePublisher) for write in writes) or self._path.exists():

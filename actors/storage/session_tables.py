@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any
 
+from actors.storage.checksums import Row, Table
 from cluster.connection_point.journal import (
     ASIDE,
     Append,
@@ -47,32 +46,15 @@ TOOK_KEPT = 200_000
 The least recently active ones are deleted when the store is opened, and again after each TOOK_KEPT updates.
 """
 
-Row = tuple[Any, ...]
-
-
-@dataclass(frozen=True, eq=False)
-class Table:
-    """A table, or some columns of one. A row lists the values of `key` and then those of `values`."""
-
-    name: str
-    key: tuple[str, ...]
-    values: tuple[str, ...]
-
-    @property
-    def columns(self) -> tuple[str, ...]:
-        return self.key + self.values
-
-
 _PUBLICATION = ("publisher", "instance", "sequence")
 SESSIONS = Table("sessions", ("session",), ("state",))
-DELIVERIES = Table("sessions", ("session",), ("deliveries",))
-"""A column that is updated on its own, in rows that SESSIONS has inserted."""
+DELIVERIES = Table("sessions", ("session",), ("deliveries",), is_part=True)
 MARKS = Table("marks", ("session", "publisher", "instance"), ("sequence",))
 SUBSCRIPTIONS = Table("subscriptions", ("session", "number"), ("filter", "policy", "normal_form"))
 SEGMENTS = Table("segments", ("session", "last"), ("first", "entries"))
 FOLD_RECORDS = Table("fold_records", ("session", "number", "key", "part"), ("record",))
 LISTENING = Table("listening", ("id",), ("until_us",))
-TOOK = Table("took", ("publisher", "instance"), ("sequence", "used"))
+TOOK = Table("took", ("publisher", "instance"), ("sequence", "used"), is_summed=False)
 VALID = Table("valid", _PUBLICATION, ("time_us", "until_us", "settled", "payload"))
 REPLACING = Table("replacing", _PUBLICATION, ("key", "version"))
 WITHDRAWALS = Table("withdrawals", _PUBLICATION, ("used",))
@@ -159,7 +141,7 @@ class Changes:
                 for key in removed:
                     self._delete(FOLD_RECORDS, (session, number, key))
             case SaveValid():
-                self._put(VALID, _publication(write), *write[3:7])
+                self._put(VALID, _publication(write), write.time_us, write.until_us, int(write.settled), write.payload)
                 if write.key:
                     self._put(REPLACING, _publication(write), write.key, write.version)
             case RemoveValid():

@@ -9,13 +9,20 @@ keeps the last HISTORY scaling operations. The autoscaler's state is a JSON file
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sqlite3
+import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
 
-from actors.storage.database import StoreError, open_database, transaction
+from actors.storage.checked_database import CheckedDatabase
+from actors.storage.checksums import Findings, Layout, Table, put
+from actors.storage.commit_records import delete_records, record_content
+from actors.storage.damage import read_checked
+from actors.storage.database import StoreError, store_errors
 from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 from cluster.helpers.files import replace_file
@@ -36,9 +43,28 @@ CREATE TABLE IF NOT EXISTS history (number INTEGER PRIMARY KEY, document TEXT NO
 CREATE TABLE IF NOT EXISTS names (process TEXT PRIMARY KEY, actor TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS lives (number INTEGER PRIMARY KEY, port INTEGER NOT NULL);
 """
-
+_MEMORY = Table("memory", ("id",), ("data",), has_side_table=True)
+_HISTORY = Table("history", ("number",), ("document",), has_side_table=True)
+_LIVES = Table("lives", ("number",), ("port",), has_side_table=True)
+_ACTORS = Table("actors", ("process",), ("actor",))
 
 AUTOSCALER_FILE = "autoscaler.json"
+
+
+def _losses(_: sqlite3.Connection, found: Findings) -> str:
+    state = "the cluster's id, the conditions and layer sizes set at run time, and " * found.affects(_MEMORY)
+    return f"{state}the history of scaling operations and processes"
+
+
+LAYOUT = Layout(
+    FORMAT,
+    _OPEN + "CREATE TABLE IF NOT EXISTS actors (process TEXT PRIMARY KEY, actor TEXT NOT NULL);",
+    (_MEMORY, _HISTORY, _LIVES, _ACTORS),
+    "names",
+    ("REPLACE INTO actors (process, actor) SELECT * FROM names", "DROP TABLE names"),
+    _losses,
+    {_MEMORY: lambda row: decode_state(row[1]), _HISTORY: lambda row: decode_operation(row[1])},
+)
 
 
 class AutoscalerStore(Protocol):
@@ -85,7 +111,8 @@ def _remove(path: Path) -> None:
             pass  # not a database, so no process has it open
         finally:
             database.close()
-    for old in (f"{path.name}-journal", f"{path.name}-wal", path.name):
+    delete_records(path, path.with_name(AUTOSCALER_FILE))
+    for old in (f"{path.name}.rebuilt", f"{path.name}-journal", f"{path.name}-wal", path.name):
         path.with_name(old).unlink(missing_ok=True)
 
 
@@ -94,12 +121,16 @@ class AutoscalerFile:
 
     def __init__(self, directory: Path) -> None:
         self._autoscaler_path = directory / AUTOSCALER_FILE
+        self._writing = threading.Lock()
 
     def read_autoscaler(self) -> bytes | None:
-        return self._autoscaler_path.read_bytes() if self._autoscaler_path.exists() else None
+        return read_checked(self._autoscaler_path)
 
     def write_autoscaler(self, state: bytes) -> None:
-        replace_file(self._autoscaler_path, state, mode=0o666)
+        with self._writing:
+            delete_records(self._autoscaler_path)
+            replace_file(self._autoscaler_path, state, mode=0o666)
+            record_content(self._autoscaler_path, state)
 
 
 class CoordinatorStore(AutoscalerFile):
@@ -109,19 +140,22 @@ class CoordinatorStore(AutoscalerFile):
         """Open or create the database, after deleting all old state if `fresh` is set. Raises StoreError."""
         super().__init__(path.parent)
         self._path = path
-        try:
-            if fresh:
+        if fresh:
+            with store_errors(path):
                 _remove(path)
                 self._autoscaler_path.unlink(missing_ok=True)
-        except (OSError, sqlite3.Error) as error:
-            raise StoreError(f"{path}: {error}") from error
-        self._database = open_database(path, FORMAT, _OPEN, timeout_s=1.0)
+        self._file = CheckedDatabase(path, LAYOUT, timeout_s=1.0)
+
+    @property
+    def _database(self) -> sqlite3.Connection:
+        return self._file.connection
 
     def read(self) -> tuple[StoredState | None, list[Operation]]:
         """Return the saved state (None if there is none) and the operation history, oldest first. Raises StoreError."""
         try:
-            row = self._database.execute("SELECT data FROM memory").fetchone()
-            entries = self._database.execute("SELECT document FROM history ORDER BY number").fetchall()
+            with self._file.lock:
+                row = self._database.execute("SELECT data FROM memory").fetchone()
+                entries = self._database.execute("SELECT document FROM history ORDER BY number").fetchall()
             memory = None if row is None else decode_state(row[0])
             return memory, [decode_operation(document.encode()) for (document,) in entries]
         except (sqlite3.Error, msgspec.DecodeError, AttributeError, TypeError) as error:
@@ -132,22 +166,24 @@ class CoordinatorStore(AutoscalerFile):
 
         `entry` is the operation's number and its JSON document.
         """
-        try:
-            with transaction(self._database):
-                self._database.execute("INSERT OR REPLACE INTO memory VALUES (0, ?)", (memory,))
-                if entry is not None:
-                    number, document = entry
-                    self._database.execute("INSERT OR REPLACE INTO history VALUES (?, ?)", (number, document.decode()))
-                    self._database.execute("DELETE FROM history WHERE number <= ?", (number - HISTORY,))
-        except sqlite3.Error as error:
-            raise StoreError(f"{self._path}: {error}") from error
+        with self._transaction():
+            put(self._database, _MEMORY, [(0, memory)])
+            if entry is not None:
+                number, document = entry
+                put(self._database, _HISTORY, [(number, document.decode())])
+                self._database.execute("DELETE FROM history WHERE number <= ?", (number - HISTORY,))
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[None]:
+        with store_errors(self._path), self._file.lock:
+            self._file.is_outdated = False  # no write builds on an earlier one, so writing restores what was lost
+            with self._file.transaction():
+                yield
 
     def _execute(self, sql: str, *values: object) -> Any:
-        """Execute one statement and return its first row, or None."""
-        try:
+        """Execute one query and return its first row, or None."""
+        with store_errors(self._path), self._file.lock:
             return self._database.execute(sql, values).fetchone()
-        except sqlite3.Error as error:
-            raise StoreError(f"{self._path}: {error}") from error
 
     def last_incarnation(self) -> tuple[int, int]:
         """Return the restart number (incarnation) and port of the previous coordinator, or (0, 0) if there was none."""
@@ -156,19 +192,22 @@ class CoordinatorStore(AutoscalerFile):
 
     def begin_incarnation(self, number: int, port: int) -> None:
         """Durably record a starting coordinator's restart number (incarnation) and port. Raises StoreError."""
-        self._execute("INSERT INTO lives VALUES (?, ?)", number, port)
+        with self._transaction():
+            self._database.execute("INSERT INTO lives VALUES (?, ?)", (number, port))  # refuses a repeated number
+            put(self._database, _LIVES, [(number, port)])
 
     def record_actor(self, process: str, actor: str) -> None:
         """Durably record which Ray actor runs a broker process. Raises StoreError.
 
         This is needed for a process that began as a spare, because its actor does not have the default name.
         """
-        self._execute("INSERT OR REPLACE INTO names VALUES (?, ?)", process, actor)
+        with self._transaction():
+            put(self._database, _ACTORS, [(process, actor)])
 
     def actor_of(self, process: str) -> str | None:
         """Return a broker process's recorded Ray actor name, or None if it has the default one. Raises StoreError."""
-        row = self._execute("SELECT actor FROM names WHERE process = ?", process)
+        row = self._execute("SELECT actor FROM actors WHERE process = ?", process)
         return None if row is None else str(row[0])
 
     def close(self) -> None:
-        self._database.close()
+        self._file.close()

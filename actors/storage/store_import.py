@@ -23,6 +23,7 @@ from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.locks import UNSUPPORTED
 from actors.storage.session_tables import TABLES
 from actors.storage.shared_store import SharedStore, open_store
+from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import store_path
 from cluster.config import Config
 
@@ -54,6 +55,7 @@ def import_directory(config: Config, parts: list[Part], report: Callable[[str], 
         raise StoreError(f"{directory} holds no cluster's data; --directory chooses another folder")
     with _stopped(directory), _copy_of(directory) as source, open_store(config) as store:
         marker = Marker(secrets.token_hex(8), _fingerprint(source))
+        check_copies(source, database_records(directory))
         if not _begin(store, marker):
             return False
         try:

@@ -26,7 +26,7 @@ from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.folding.hints import filter_hints
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import Stamp, replace_file, stamp_of
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
@@ -37,8 +37,6 @@ from cluster.users.weak_logins import login_warnings
 LOCK_S = 20.0
 POLL_S = 1.0
 AGAIN_S = 0.1
-
-Stamp = tuple[int, int, int] | None
 
 
 class UsersReader:
@@ -228,14 +226,6 @@ def users_warnings(document: UsersDocument, config: Config) -> list[str]:
     return (
         unworkable + role_warnings(document.roles) + attribute_warnings(document) + login_warnings(document, listeners)
     )
-
-
-def stamp_of(path: Path) -> Stamp:
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return found.st_mtime_ns, found.st_size, found.st_ino
 
 
 @contextlib.asynccontextmanager

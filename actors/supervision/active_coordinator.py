@@ -19,6 +19,7 @@ from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator
 from actors.storage.lease import Candidate
 from actors.storage.session_stores import delete_sessions
+from actors.storage.start_check import replace_damaged_state
 from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
@@ -100,6 +101,8 @@ class ActiveCoordinator:
             awaited: The receivers for which publishers wait, or None at a takeover.
         """
         settings = self._settings
+        if settings.store.url is None and not (fresh or running_on):
+            await asyncio.to_thread(replace_damaged_state, settings.directory)
         self._store, incarnation = await self._succession.open_store(fresh=fresh)
         if fresh:
             await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings))

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import secrets
 import shutil
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from actors.storage.database import StoreError, open_database, transaction
+from actors.storage.checked_database import CheckedDatabase
+from actors.storage.checksums import Findings, Layout, Row, Table, checksum, put
+from actors.storage.damage import report_damage
+from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
-from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, Waiting
+from cluster.uplink.dating import Boot, Times
+from cluster.uplink.outbox import ROW_BYTES
+from cluster.uplink.retained import DESTINATION
+from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, State, Waiting
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 FORMAT = 2
@@ -49,29 +56,82 @@ CREATE TABLE IF NOT EXISTS refused (place INTEGER PRIMARY KEY, entry BLOB NOT NU
 """
 
 _decode_numbered = msgspec.msgpack.Decoder(list[Numbered]).decode
+_STATE = Table("state", ("name",), ("value",), has_side_table=True)
+_WAITING = Table("waiting", ("place",), ("key", "entry"), has_side_table=True)
+_NUMBERED = Table("numbered", ("last_sequence",), ("readings",), has_side_table=True)
+_RETAINED = Table("retained", ("key",), ("sent_key", "until_us"), has_side_table=True)
+_REFUSED = Table("refused", ("place",), ("entry", "reason"), has_side_table=True)
+
+
+def _repair(database: sqlite3.Connection, _: Findings) -> str:
+    """Make the counters and sequence numbers agree with the readings that are left."""
+    saved, encode = dict(database.execute("SELECT name, value FROM state")), msgspec.msgpack.encode
+    batches = database.execute("SELECT readings FROM numbered")
+    left = {one.sequence: one for (batch,) in batches for one in _decode_numbered(batch)}
+    state = State(instance=secrets.randbits(63), acknowledged=min(left, default=1) - 1)
+    if "state" in saved:
+        state = msgspec.msgpack.decode(saved["state"], type=State)
+    state.last_sequence = max([state.last_sequence, *left])
+    database.execute("DELETE FROM numbered")
+    if numbers := range(state.acknowledged + 1, state.last_sequence + 1):  # they must stay consecutive
+        numbered = [left.get(number, Numbered(number, b"", False)) for number in numbers]
+        database.execute("INSERT INTO numbered VALUES (?, ?)", (numbers[-1], encode(numbered)))
+    [(count, size, last)] = database.execute("SELECT count(*), total(length(entry)), max(place) FROM waiting")
+    state.waiting, state.waiting_bytes = count, int(size) + count * ROW_BYTES
+    state.last_place = max(state.last_place, last or 0)
+    rows = {"state": encode(state), DESTINATION: encode(("", True))}
+    if "times" not in saved:  # skip the readings' boot numbers, so that their times count as unknown
+        rows["times"] = encode(Times({secrets.randbits(31): Boot("", 0, 0)}))
+    database.executemany("REPLACE INTO state VALUES (?, ?)", rows.items())
+    # A lost reading may have been a retained value, so all of those are taken from the source again.
+    database.execute("DELETE FROM retained WHERE instr(key, ?) = 1", (TAKEN_PREFIX,))
+    return "readings that waited in it"
+
+
+LAYOUT = Layout(
+    FORMAT,
+    SCHEMA,
+    (_STATE, _WAITING, _NUMBERED, _RETAINED, _REFUSED),
+    "retained_by_end",
+    (
+        "DROP INDEX retained_by_end",
+        "CREATE INDEX IF NOT EXISTS retained_until ON retained (until_us) WHERE until_us IS NOT NULL",
+    ),
+    _repair,
+    {
+        _NUMBERED: lambda row: _decode_numbered(row[1]),
+        _STATE: lambda row: msgspec.msgpack.decode(row[1], type={"state": State, "times": Times}.get(row[0], Any)),
+    },
+)
 
 
 class OutboxFile:
-    """The SQLite store of an outbox. The constructor raises StoreError if the file is locked or damaged."""
+    """The SQLite store of an outbox. The constructor raises StoreError if the file is locked or unreadable."""
 
     def __init__(self, path: Path) -> None:
         self._path, self._ballast = path, path.with_name(f"{path.name}-reserve")
         try:
-            self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
+            self._file = CheckedDatabase(path, LAYOUT, timeout_s=LOCK_WAIT_S)
         except StoreError as error:
             if not is_disk_full(error, path.parent):
                 raise
             self._ballast.unlink(missing_ok=True)
-            self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
+            self._file = CheckedDatabase(path, LAYOUT, timeout_s=LOCK_WAIT_S)
+        self.damage = self._file.damage
+
+    @property
+    def _database(self) -> sqlite3.Connection:
+        return self._file.connection
 
     def close(self) -> None:
         with contextlib.suppress(sqlite3.Error):  # everything is committed, and only the checkpoint can fail
-            self._database.close()
+            self._file.close()
 
     @contextlib.contextmanager
     def _errors(self) -> Iterator[None]:
         try:
-            yield
+            with self._file.lock:
+                yield
         except (sqlite3.Error, OSError) as error:
             raise DiskError(f"{self._path}: {error}") from error
 
@@ -79,16 +139,25 @@ class OutboxFile:
         with self._errors():
             return self._database.execute(statement, values).fetchall()
 
+    def _checked(self, table: Table, rest: str, *values: object) -> Generator[tuple[Row, bool]]:
+        """Yield rows, and whether each is sound. A row can wait for weeks after the check at the start."""
+        query = f"SELECT {', '.join(table.columns)}, {table.checksum} FROM {table.with_checksums} {rest}"
+        with self._errors(), contextlib.closing(self._database.execute(query, values)) as rows:
+            for row in rows:
+                if not (is_sound := checksum(row[:-1]) == row[-1]):
+                    report_damage(self._path.parent, self._path.name, "has altered rows; their readings are lost")
+                yield row[:-1], is_sound
+
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
         self._has_grown = False
         try:
-            with self._errors(), transaction(self._database):
+            with self._errors(), self._file.transaction():
                 yield
         except DiskError as error:
             if is_disk_full(error, self._path.parent):
                 # After a checkpoint, the next transactions overwrite the write-ahead log instead of extending it.
-                with contextlib.suppress(OSError, sqlite3.Error):
+                with contextlib.suppress(DiskError), self._errors():
                     self._ballast.unlink(missing_ok=True)
                     self._database.execute("PRAGMA wal_checkpoint(RESTART)")
             raise
@@ -119,20 +188,23 @@ class OutboxFile:
         return next((value for (value,) in self._rows("SELECT value FROM state WHERE name = ?", name)), None)
 
     def save(self, name: str, value: bytes) -> None:
-        self._rows("REPLACE INTO state VALUES (?, ?)", name, value)
+        put(self._database, _STATE, [(name, value)])
 
     def append(self, readings: Sequence[Waiting]) -> None:
         self._has_grown |= bool(readings)
         newest = {one.key: one.place for one in readings if one.key is not None}
-        self._database.executemany("INSERT INTO waiting VALUES (?, ?, ?)", readings)
-        self._database.executemany("UPDATE waiting SET key = NULL WHERE key = ? AND +place < ?", newest.items())
+        older = [row for key in newest for row, is_sound in self._checked(_WAITING, "WHERE key = ?", key) if is_sound]
+        rows = [(place, key if newest.get(key) == place else None, entry) for place, key, entry in (*older, *readings)]
+        put(self._database, _WAITING, rows)
 
     def waiting(self, after: int, count: int, limit_bytes: int) -> list[Waiting]:
         found = []
-        query = "SELECT place, key, entry FROM waiting WHERE place > ? ORDER BY place LIMIT ?"
-        with self._errors(), contextlib.closing(self._database.execute(query, (after, count))) as rows:
-            for row in rows:
-                found.append(Waiting(*row))
+        with contextlib.closing(
+            self._checked(_WAITING, "WHERE place > ? ORDER BY place LIMIT ?", after, count)
+        ) as rows:
+            for row, is_sound in rows:
+                # Zeros cannot be decoded, so the uplink counts the reading as damaged.
+                found.append(Waiting(*row) if is_sound else Waiting(row[0], None, bytes(len(row[2]))))
                 limit_bytes -= len(row[2])
                 if limit_bytes <= 0:
                     break
@@ -148,7 +220,7 @@ class OutboxFile:
         self._database.executemany("DELETE FROM waiting WHERE place BETWEEN ? AND ?", ranges)
 
     def add_numbered(self, readings: Sequence[Numbered]) -> None:
-        self._rows("INSERT INTO numbered VALUES (?, ?)", readings[-1].sequence, msgspec.msgpack.encode(readings))
+        put(self._database, _NUMBERED, [(readings[-1].sequence, msgspec.msgpack.encode(readings))])
 
     def numbered(self) -> list[Numbered]:
         batches = self._rows("SELECT readings FROM numbered ORDER BY last_sequence")
@@ -159,10 +231,12 @@ class OutboxFile:
 
     def set_retained(self, key: str, sent_key: str, until_us: int) -> None:
         until = None if until_us == UNTIL_UNPUBLISHED else until_us
-        self._rows("REPLACE INTO retained VALUES (?, ?, ?)", key, sent_key, until)
+        put(self._database, _RETAINED, [(key, sent_key, until)])
 
     def retained(self, key: str) -> str | None:
-        return next((sent for (sent,) in self._rows("SELECT sent_key FROM retained WHERE key = ?", key)), None)
+        return next(
+            (row[1] for row, is_sound in list(self._checked(_RETAINED, "WHERE key = ?", key)) if is_sound), None
+        )
 
     def delete_fingerprints(self, kept: Collection[str]) -> None:
         waiting = "SELECT ?1 || key FROM waiting WHERE key IS NOT NULL"
@@ -184,11 +258,11 @@ class OutboxFile:
     def add_refused(self, entry: bytes, reason: str) -> int:
         [(last,)] = self._rows("SELECT coalesce(max(place), 0) FROM refused")
         place = last + 1 + len(entry) // REFUSED_BYTES
-        self._rows("INSERT INTO refused VALUES (?, ?, ?)", place, entry, reason)
+        put(self._database, _REFUSED, [(place, entry, reason)])
         return self._database.execute("DELETE FROM refused WHERE place <= ?", (place - REFUSED_MAX,)).rowcount
 
     def refused(self) -> list[tuple[bytes, str]]:
-        return self._rows("SELECT entry, reason FROM refused ORDER BY place")
+        return [row[1:] for row, is_sound in self._checked(_REFUSED, "ORDER BY place") if is_sound]
 
     def clear_refused(self) -> None:
         self._rows("DELETE FROM refused")

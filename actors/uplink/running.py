@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from actors.storage.damage import damaged_files, open_or_replace
+from actors.storage.damage import damaged_files
 from actors.storage.waiting import StoreWait
 from actors.uplink.connection import Dialer, EndConnection, log, uptime_us
 from actors.uplink.outbox_file import OutboxFile
@@ -46,9 +46,9 @@ class RunningUplink:
     """An uplink that `running_uplink` has started."""
 
     def __init__(
-        self, machine: Uplink, source: Dialer, destination: Dialer, thread: ThreadPoolExecutor, damaged: list[Path]
+        self, machine: Uplink, source: Dialer, destination: Dialer, thread: ThreadPoolExecutor, directory: Path
     ) -> None:
-        self._machine, self._thread, self._damaged = machine, thread, damaged
+        self._machine, self._thread, self._directory = machine, thread, directory
         self._posted: list[Callable[[], None]] = []
         self._wake = asyncio.Event()
         self._subscribed = asyncio.Event()
@@ -65,11 +65,11 @@ class RunningUplink:
 
     def status(self) -> UplinkStatus:
         """Return the status after the last turn."""
-        if self._damaged:
-            self._damaged = damaged_files(self._damaged[0].parent)
         hung = ["the disk of the outbox does not respond, so publishers wait"] if self._disk.cause else []
         return replace(
-            self._status, problems=[*self._status.problems, *hung], damaged=[str(one) for one in self._damaged]
+            self._status,
+            problems=[*self._status.problems, *hung],
+            damaged=[str(one) for one in damaged_files(self._directory)],
         )
 
     async def subscribed(self) -> None:
@@ -181,10 +181,10 @@ async def running_uplink(
             store.close()
             raise
 
-    (store, machine), damage = await asyncio.to_thread(open_or_replace, path, load, "the readings in it")
-    machine.damage = damage
+    store, machine = await asyncio.to_thread(load)
+    machine.damage = store.damage
     with contextlib.closing(store), ThreadPoolExecutor(1) as thread:
-        uplink = RunningUplink(machine, source_dialer, destination_dialer, thread, damaged_files(path.parent))
+        uplink = RunningUplink(machine, source_dialer, destination_dialer, thread, path.parent)
         try:
             async with asyncio.TaskGroup() as group:
                 tasks = [group.create_task(one.run()) for one in uplink.connections]

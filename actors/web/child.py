@@ -14,9 +14,9 @@ from functools import partial
 from pathlib import Path
 
 from actors.child_process import ChildProcess
-from actors.storage.users_file import stamp_of
 from actors.web.listening import listen, page_url, with_api_devices
 from cluster.config import Config
+from cluster.helpers.files import stamp_of
 
 NICENESS = 5
 """Added to the child's niceness, so that the cluster's processes take priority."""

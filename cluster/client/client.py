@@ -382,6 +382,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         """A live view of the number of notifications dropped because this client was too slow, by reason.
 
         A notification dropped by the broker counts once. One dropped by the client counts once per unread stream.
+        "damaged" counts the gaps, of unknown size, that damaged files may have left in the durable session.
         """
         return MappingProxyType(self._protocol.delivery.dropped)
 

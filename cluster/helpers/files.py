@@ -12,6 +12,17 @@ from pathlib import Path
 DRAFT_S = 3600
 """The age after which a temporary file must be the leftover of a killed process."""
 
+Stamp = tuple[int, int, int] | None
+"""A file's modification time in ns, size and inode, or None if it is missing."""
+
+
+def stamp_of(path: Path) -> Stamp:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_mtime_ns, found.st_size, found.st_ino
+
 
 def replace_file(
     path: Path, data: bytes, *, mode: int = 0o600, durable: bool = True, keeps_owner: bool = False

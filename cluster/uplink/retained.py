@@ -28,7 +28,7 @@ from cluster.uplink.store import TAKEN_PREFIX, Numbered, Store, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from cluster.wire.split import READINGS, publications_of
 
-_RECORD = "destination"
+DESTINATION = "destination"
 _LIVE = "live "
 """Marks the fingerprint of a message that has crossed without being retained. Alone, it marks a withdrawn key."""
 _LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000
@@ -39,7 +39,7 @@ class RetainedValues:
 
     def __init__(self, store: Store, route: Route, source: Source, destination: Destination) -> None:
         self._store, self._route, self._source, self._destination = store, route, source, destination
-        saved = store.load(_RECORD)
+        saved = store.load(DESTINATION)
         self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])
         """The destination's id, or "" before the first login, and whether the source must deliver the values again."""
         is_new = store.load("state") is None
@@ -74,7 +74,7 @@ class RetainedValues:
             self._store.delete_fingerprints({decode_entry(one.entry).reading.stored_key for one in unanswered})
         self._record = peer, self._is_lost or self._source.owes_retained
         if self._record != self._saved:
-            self._store.save(_RECORD, msgspec.msgpack.encode(self._record))
+            self._store.save(DESTINATION, msgspec.msgpack.encode(self._record))
 
     def _add_fingerprints(self, numbered: Sequence[Numbered], running_us: int) -> None:
         """Record the values that wait in an older version's outbox, so that they do not cross twice."""

@@ -29,6 +29,7 @@ from autoscaler.controller import Memory
 from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.notes import DueWill, OlderValues
 from cluster.connection_point.past import replay
 from cluster.connection_point.rules.conditions.divisions import Cut
 from cluster.connection_point.rules.folded_subscription import FoldStatus
@@ -74,8 +75,9 @@ def open_sessions(path):
     return session_store.SessionStore(path, session_store.DeadLetters(path.with_suffix(".jsonl"), 1000))
 
 
-def describe_tables(path):
+def describe_tables(path, script=""):
     with contextlib.closing(sqlite3.connect(path)) as database:
+        database.executescript(script)
         rows = database.execute("SELECT sql FROM sqlite_master WHERE sql IS NOT NULL ORDER BY name")
         return [" ".join(sql.split()).replace("( ", "(") for (sql,) in rows]
 
@@ -120,9 +122,13 @@ def encoding_of(info, parents=()):
 def formats():
     """Return every stored format, as the current code writes it."""
     with tempfile.TemporaryDirectory() as folder:
-        coordinator, sessions, history = map(describe_tables, create_databases(Path(folder)))
+        *checked, history = map(describe_tables, create_databases(Path(folder)))
         outbox_file.OutboxFile(Path(folder, "outbox.db")).close()
-        outbox = describe_tables(Path(folder, "outbox.db"))
+        checked.append(describe_tables(Path(folder, "outbox.db")))
+    # Checksums are added to these tables in a way that releases without checksums can still use.
+    scripts = store._OPEN, session_store._OPEN, outbox_file.SCHEMA
+    coordinator, sessions, outbox = (describe_tables(":memory:", script) for script in scripts)
+    sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=State, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
     sessions += describe_types(birth=SavedBirth, cut=Cut)
@@ -144,6 +150,8 @@ def formats():
         Format("coordinator", store.FORMAT, coordinator),
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
+        Format("notes", 1, describe_types(will=DueWill, older=OlderValues)),
+        Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),
     ]

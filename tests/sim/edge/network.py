@@ -7,8 +7,12 @@ import sqlite3
 from collections import deque
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
-from actors.uplink.outbox_file import SCHEMA, OutboxFile
+from actors.storage.checksums import keep_totals, seal
+from actors.storage.commit_records import CommitRecord
+from actors.storage.database import transaction
+from actors.uplink.outbox_file import LAYOUT, OutboxFile
 from cluster.config import config_from
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientClosed, ClientConnected, Tick
 from cluster.testing.assembly import Assembly
@@ -129,8 +133,13 @@ class MemoryStore(OutboxFile):
 
     def __init__(self):
         self._path = Path("outbox")
-        self._database = sqlite3.connect(":memory:", isolation_level=None)
-        self._database.executescript(SCHEMA)
+        database = sqlite3.connect(":memory:", isolation_level=None)
+        database.executescript(LAYOUT.script)
+        seal(database, LAYOUT, CommitRecord(1, 1))
+        keep_totals(database, LAYOUT)
+        self._file = SimpleNamespace(
+            connection=database, lock=contextlib.nullcontext(), transaction=lambda: transaction(database)
+        )
         self.fault = None
         self.is_full = False
 
@@ -157,7 +166,9 @@ class MemoryStore(OutboxFile):
         return self._database.serialize()
 
     def restore(self, backup):
-        self._database.deserialize(backup)
+        with contextlib.closing(sqlite3.connect(":memory:")) as copy:  # deserializing would detach the triggers
+            copy.deserialize(backup)
+            copy.backup(self._database)
 
 
 class UplinkProcess:

@@ -8,8 +8,9 @@ import pytest
 
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
-from actors.storage.damage import damaged_files, replace_damaged_state
+from actors.storage.damage import damaged_files
 from actors.storage.database import StoreError
+from actors.storage.start_check import replace_damaged_state
 from cluster import connect
 from tests.support.brokers.edge import edge_broker, edge_config
 from tests.support.brokers.edge_commands import edge, status_when, write
@@ -41,7 +42,8 @@ async def test_an_edge_without_an_upstream_is_unhealthy_until_the_damaged_file_i
     (tmp_path / "coordinator.db").write_bytes(bytes(4096))
     async with edge_broker(tmp_path) as home:
         (fault,) = home.coordinator.faults()
-        assert "coordinator.db.damaged-1 was damaged" in fault.text
+        assert "coordinator.db was damaged" in fault.text
+        assert "coordinator.db.damaged-1" in fault.advice
         (tmp_path / "coordinator.db.damaged-1").unlink()
         assert not home.coordinator.faults()
 

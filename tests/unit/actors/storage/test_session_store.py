@@ -44,7 +44,7 @@ def test_a_new_file_holds_nothing_and_is_private(tmp_path: Path) -> None:
     store = opened(tmp_path / "new")
     assert store.read() == Recovered([], [], [], [])
     store.close()
-    for path in (tmp_path / "new").iterdir():
+    for path in filter(Path.is_file, (tmp_path / "new").rglob("*")):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600, path
     assert stat.S_IMODE((tmp_path / "new").stat().st_mode) == 0o700
 
@@ -160,12 +160,11 @@ def test_one_process_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("content", [b"x", b"SQLite format 3\0" + b"\xff" * 200, b"no database" * 50])
-def test_a_file_that_is_none_is_refused_and_left_alone(tmp_path: Path, content: bytes) -> None:
+def test_a_file_that_is_none_is_kept_and_replaced(tmp_path: Path, content: bytes) -> None:
     path = sessions_path(tmp_path, 3)
     path.write_bytes(content)
-    with pytest.raises(StoreError, match=r"sessions-3\.db"):
-        opened(tmp_path)
-    assert path.read_bytes() == content
+    opened(tmp_path).close()
+    assert Path(f"{path}.damaged-1").read_bytes() == content
 
 
 def test_another_format_is_refused(tmp_path: Path) -> None:
@@ -182,7 +181,7 @@ def test_sessions_are_forgotten_and_dead_letters_stay(tmp_path: Path) -> None:
     store.write([SaveSession(1, b"x"), DeadLetter(b"{}")])
     store.close()
     delete_sessions(tmp_path)
-    assert [path.name for path in tmp_path.iterdir()] == ["dead-letters-3.jsonl"]
+    assert {path.name for path in tmp_path.rglob("*.*")} == {"dead-letters-3.jsonl"}
 
 
 def test_dead_letters_are_lines_and_bounded(tmp_path: Path) -> None:
@@ -236,5 +235,5 @@ def test_upserts_name_their_columns_as_sqlite_before_3_35_requires(tmp_path):
     store.write([SaveSession(7, b"one"), SaveFold(7, 0, [], [(b"key", 0, b"record")])])
     store.close()
     upserts = [statement for statement in statements if "ON CONFLICT" in statement]
-    assert len(upserts) == 2
+    assert len(set(upserts)) == 2
     assert all("ON CONFLICT (" in statement for statement in upserts)

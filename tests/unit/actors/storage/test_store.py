@@ -15,10 +15,9 @@ import msgspec
 import pytest
 
 from actors.storage.database import StoreError
-from actors.storage.store import FORMAT, CoordinatorStore, store_path
+from actors.storage.store import FORMAT, LAYOUT, CoordinatorStore, store_path
 from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import StoredState, encode_state
-from cluster.errors import KittiwakeError
 from tests.support.storage import MEMORY, operation
 
 
@@ -36,7 +35,7 @@ def test_a_new_one_is_empty_and_for_its_owner_alone(tmp_path: Path) -> None:
     with opened(path) as store:
         assert store.read() == (None, [])
         store.write(b"\x97", None)
-        for file in path.parent.iterdir():
+        for file in filter(Path.is_file, path.parent.rglob("*")):
             assert stat.S_IMODE(file.stat().st_mode) == 0o600, file
     assert path.name == "coordinator.db"
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
@@ -123,26 +122,12 @@ GARBAGE = [b"garbage" * 1000, b"SQLite format 3\0" + b"\xff" * 5000, b"x", b"SQL
 
 
 @pytest.mark.parametrize("content", GARBAGE)
-def test_garbage_is_a_clear_error(content: bytes, tmp_path: Path) -> None:
+def test_garbage_is_kept_and_replaced(content: bytes, tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     path.write_bytes(content)
-    with pytest.raises(KittiwakeError) as caught:
-        CoordinatorStore(path)
-    assert str(path) in str(caught.value)
-    assert path.read_bytes() == content, "nobody's file is overwritten"
-
-
-@pytest.mark.parametrize("keep", [0.3, 0.6, 0.9])
-def test_a_torn_file_is_a_clear_error(keep: float, tmp_path: Path) -> None:
-    path = tmp_path / "coordinator.db"
     with opened(path) as store:
-        for number in range(1, 50):
-            store.write(encode_state(MEMORY), operation(number, reason="x" * 500))
-    whole = path.read_bytes()
-    path.write_bytes(whole[: int(len(whole) * keep)])
-    with pytest.raises(KittiwakeError) as caught, opened(path) as store:
-        store.read()
-    assert str(path) in str(caught.value)
+        assert store.read() == (None, [])
+    assert Path(f"{path}.damaged-1").read_bytes() == content, "nobody's file is overwritten"
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x97\x01", msgspec.msgpack.encode(["epoch"]), "text"])
@@ -158,9 +143,9 @@ def test_a_memory_that_is_none_is_a_clear_error(data: bytes | str, tmp_path: Pat
 
 def test_a_file_of_the_format_without_copies_is_read_and_upgraded(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
-    CoordinatorStore(path).close()
     former = msgspec.to_builtins(StoredState(7, wanted={"matcher": [0, 2]}), builtin_types=[bytes])[:15]
     with contextlib.closing(sqlite3.connect(path)) as database, database:
+        database.executescript(LAYOUT.script)
         database.execute("INSERT INTO memory VALUES (0, ?)", (msgspec.msgpack.encode(former),))
         database.execute("PRAGMA user_version = 1")
     with contextlib.closing(CoordinatorStore(path)) as store:

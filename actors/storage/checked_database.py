@@ -1,0 +1,204 @@
+"""A SQLite database that notices damage when it is opened and while it is open, and continues with its sound rows.
+
+The sound rows go to a draft, which is renamed to `NAME.rebuilt` when it is complete. The damaged file is then moved
+aside, and the rebuilt one takes its name. After a crash, the next start repeats or finishes these steps.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import sqlite3
+import threading
+import weakref
+from collections.abc import Iterator
+from pathlib import Path
+
+from actors.storage.checksums import Findings, Layout, examine, keep_totals, seal
+from actors.storage.commit_records import CommitRecord, open_record, read_record
+from actors.storage.damage import report_damage, set_aside
+from actors.storage.database import HEADER_BYTES, StoreError, connect, open_database, store_errors, transaction
+from actors.storage.full_disk import is_disk_full
+from cluster.helpers.files import stamp_of, sync_folder
+
+WATCH_S = 1.0
+
+
+class CheckedDatabase:
+    """An open database, locked exclusively. The constructor raises StoreError.
+
+    Attributes:
+        connection: Use it only under `lock` or in a `transaction`, because a repair replaces it.
+        damage: The report of the latest repair, or "" if there was none.
+        is_outdated: Whether rows were lost while the file was open, so that the owner must load it again.
+    """
+
+    def __init__(self, path: Path, layout: Layout, *, timeout_s: float) -> None:
+        self._path, self._layout, self._timeout_s = path, layout, timeout_s
+        self._rebuilt = Path(f"{path}.rebuilt")
+        self.lock = threading.RLock()
+        self.damage, self.is_outdated = "", False
+        self._closed = threading.Event()
+        with store_errors(path):
+            if self._rebuilt.exists():
+                self._install(f"{path.name} was damaged, and a crash interrupted its repair; data may be lost")
+            self._open(self._check())
+        threading.Thread(target=_watch, args=(weakref.ref(self), self._closed), name=path.name, daemon=True).start()
+
+    def _check(self) -> bool:
+        """Repair the file if it is damaged, and return whether it is sealed."""
+        path, layout = self._path, self._layout
+        record = read_record(path)
+        self._record = record if record and record.position else CommitRecord(1 + secrets.randbits(62), 0)
+        size = path.stat().st_size if path.exists() else 0
+        if size < HEADER_BYTES and (size or self._record.position):
+            # SQLite would take it for a new database, and delete its log.
+            self._rebuild(None, record, "it is empty or torn" if path.exists() else "it is missing")
+            return True
+        with contextlib.closing(connect(path, layout.format, timeout_s=self._timeout_s)) as database:
+            found = examine(database, layout, record)
+            if found.reason:
+                try:
+                    self._rebuild(database, record, found.reason)
+                except sqlite3.Error as error:
+                    if not is_disk_full(error, path.parent):
+                        raise
+                    database.close()  # an unattended gateway must start, and the kept file still has the rows
+                    self._rebuild(None, record, f"{found.reason}, and there was no space to copy its sound rows")
+                return True
+            self._record = found.seal or self._record
+            return found.seal is not None and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
+
+    def _open(self, is_sealed: bool) -> None:
+        layout = self._layout
+        script = layout.script.partition("CREATE")[0] if is_sealed else layout.script
+        self.connection = open_database(self._path, layout.format, script, timeout_s=self._timeout_s)
+        try:
+            if not is_sealed:
+                self._record = self._next_record()
+                seal(self.connection, layout, self._record)
+                with contextlib.suppress(sqlite3.Error):  # with a damaged log, it must not pass for an unsealed file
+                    self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            keep_totals(self.connection, layout)
+            self._record_file = open(open_record(self._path), "wb", buffering=0)  # noqa: SIM115
+        except BaseException:
+            self.connection.close()
+            raise
+        self._write_record()
+        self._stamps = self._stat()
+
+    def _next_record(self) -> CommitRecord:
+        return CommitRecord(self._record.identity, self._record.position + 1)
+
+    def _write_record(self) -> None:
+        self._is_synced = False
+        with contextlib.suppress(OSError):  # a record may be behind
+            os.pwrite(self._record_file.fileno(), self._record.encode(), 0)
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[sqlite3.Connection]:
+        """Run the block in one durable transaction, and roll back if it raises. Raises sqlite3.Error."""
+        with self.lock:
+            if self.is_outdated:
+                raise sqlite3.DatabaseError("it was damaged while in use, and a restart loads its sound rows")
+            database, record = self.connection, self._record
+            changes = database.total_changes
+            try:
+                with transaction(database):
+                    yield database
+                    if database.total_changes != changes:  # an empty transaction must not cost a sync
+                        record = self._next_record()
+                        database.execute("UPDATE totals SET total = ? WHERE name = 'position'", record[1:])
+                self._record = record
+            finally:
+                if database.total_changes != changes:  # also after a failure, as `watch` relies on the record's time
+                    self._write_record()
+
+    def _rebuild(self, source: sqlite3.Connection | None, record: CommitRecord | None, reason: str) -> Findings:
+        """Replace the file with one that has the sound rows of `source`."""
+        layout, draft = self._layout, Path(f"{self._path}.draft")
+        found = Findings(reason, incomplete=set(layout.tables), is_behind=True)
+        try:
+            draft.unlink(missing_ok=True)
+            script = layout.script.replace("journal_mode = WAL", "journal_mode = MEMORY")
+            with contextlib.closing(open_database(draft, layout.format, script, timeout_s=0)) as copy:
+                with transaction(copy):
+                    found = found if source is None else examine(source, layout, record, copy)
+                    lost = layout.repair(copy, found) if found.has_loss else ""
+                seal(copy, layout, self._next_record())
+            draft.rename(self._rebuilt)
+        finally:
+            draft.unlink(missing_ok=True)
+        self._record = self._next_record()
+        outcome = f"{lost} may be lost" if lost else "all its rows were recovered"
+        self._install(f"{self._path.name} was damaged ({reason}); {outcome}", source)
+        return found
+
+    def _install(self, report: str, source: sqlite3.Connection | None = None) -> None:
+        self.damage = set_aside(self._path, report)
+        if source is not None:
+            source.close()  # only now, because SQLite leaves a renamed file and its log as they are
+        self._rebuilt.rename(self._path)
+        sync_folder(self._path.parent)
+
+    def _stat(self) -> list[tuple[int, int, int]]:
+        return [stamp_of(Path(f"{self._path}{suffix}")) or (0, 0, 0) for suffix in ("", "-wal")]
+
+    def watch(self) -> None:
+        """Repair the file if another program has changed it, and sync the commit record."""
+        reason = ""
+        try:
+            with self.lock:
+                if self._closed.is_set():
+                    return
+                if reason := self._outside_change():
+                    # The open connection still reads a deleted file, and has recent pages in its cache.
+                    self.is_outdated |= self._rebuild(self.connection, self._record, reason).has_loss
+                    self._record_file.close()
+                    self._open(True)
+                if read_record(self._path) != self._record:
+                    former, self._record_file = self._record_file, open(open_record(self._path), "wb", buffering=0)  # noqa: SIM115
+                    former.close()
+                    self._write_record()
+                was_synced, self._is_synced = self._is_synced, True
+            if not was_synced:
+                with contextlib.suppress(ValueError):  # closed meanwhile
+                    os.fsync(self._record_file)
+        except (OSError, sqlite3.Error, StoreError) as error:
+            if reason:  # otherwise the disk is in trouble, which the next write reports
+                self.is_outdated = True
+                report_damage(self._path.parent, self._path.name, f"is damaged ({reason}), and not repaired: {error}")
+
+    def _outside_change(self) -> str:
+        stamps = self._stat()
+        if stamps == self._stamps:
+            return ""
+        # The record is written after each of our own writes, and its time is from the same clock as the file's.
+        own_ns, is_suspect = os.fstat(self._record_file.fileno()).st_mtime_ns, False
+        for (time_ns, size, inode), (_, former_size, former_inode) in zip(stamps, self._stamps, strict=True):
+            if inode != former_inode or (former_size and not size):
+                return "it was deleted, emptied or replaced while in use"
+            is_suspect |= time_ns > own_ns or (size < former_size and "auto_vacuum" not in self._layout.script)
+        if is_suspect:
+            self.connection.execute("PRAGMA shrink_memory")  # so that the pages are read from the file
+            if reason := examine(self.connection, self._layout, self._record).reason:
+                return reason
+            # The log's frame headers are read only after a crash, so do not depend on them.
+            self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._write_record()
+        self._stamps = self._stat() if is_suspect else stamps
+        return ""
+
+    def close(self) -> None:
+        with self.lock:
+            self.watch()
+            self._closed.set()
+            self._record_file.close()
+            self.connection.close()
+
+
+def _watch(reference: weakref.ref[CheckedDatabase], closed: threading.Event) -> None:
+    while not closed.wait(WATCH_S) and (database := reference()) is not None:
+        database.watch()
+        del database

@@ -1,0 +1,265 @@
+"""Row checksums for SQLite, which checks the structure of its pages but not their content.
+
+Each row has a CRC-32 of its key and values. The table `totals` has the sum of each table's checksums, which reveals a
+row that has vanished or returned. Temporary triggers keep the sums, so deletions cost no Python. `totals` also has the
+file's identity and number of commits, for the comparison with its commit record.
+
+A file with checksums is *sealed*. Earlier releases can still write to it, and leave the checksums stale. They also
+create the index or table that sealing has renamed, so their use is recognised, and the file is sealed again. So is a
+file without a commit record, because `kittiwake restore` of any release edits the rows.
+"""
+
+from __future__ import annotations
+
+import functools
+import sqlite3
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Any
+
+import msgspec
+
+from actors.storage.commit_records import CommitRecord
+from actors.storage.database import is_damage, transaction
+
+ROWS_PER_STATEMENT = 64
+"""Maximum number of rows in one INSERT statement."""
+
+Row = tuple[Any, ...]
+_encode = msgspec.msgpack.encode
+_SCHEMA = "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite%' ORDER BY name"
+
+
+@dataclass(frozen=True, eq=False)
+class Table:
+    """A table, or some columns of one. A row lists the values of `key` and then those of `values`."""
+
+    name: str
+    key: tuple[str, ...]
+    values: tuple[str, ...]
+    is_part: bool = False
+    """Whether `values` is one column that is updated on its own, in rows that another Table has inserted."""
+    has_side_table: bool = False
+    """Whether the checksums need a table of their own, because earlier releases insert without naming the columns."""
+    is_summed: bool = True
+    """False saves a trigger for each row, where a missing row loses nothing."""
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        return self.key + self.values
+
+    @property
+    def holder(self) -> str:
+        """The table that has the checksums."""
+        return f"{self.name}_checksums" if self.has_side_table else self.name
+
+    @functools.cached_property
+    def checksum(self) -> str:
+        """The name of the checksums' column, and of their row in `totals`."""
+        return f"{self.values[0] if self.is_part else self.name}_crc"
+
+    @property
+    def with_checksums(self) -> str:
+        return f"{self.name} LEFT JOIN {self.holder} USING ({self.key[0]})" if self.has_side_table else self.name
+
+    def summand(self, row: str = "") -> str:
+        # With the first key column in the sum, a correct sum shows that an altered row still names its true owner.
+        return f"ifnull({row}{self.checksum} + CAST({row}{self.key[0]} AS INTEGER) % 2147483647, 0)"
+
+
+@dataclass
+class Findings:
+    """The result of examining a database."""
+
+    reason: str = ""
+    """The first sign of damage, or "" if the file is sound."""
+    seal: CommitRecord | None = None
+    """The file's own identity and number of commits, if its checksums are in force."""
+    altered: defaultdict[Table, list[Row]] = field(default_factory=lambda: defaultdict(list))
+    """The keys of the rows that fail their check."""
+    incomplete: set[Table] = field(default_factory=set)
+    """The tables that may lack rows other than the altered ones."""
+    is_behind: bool = False
+    """Whether whole commits are lost."""
+
+    def affects(self, table: Table) -> bool:
+        return self.is_behind or table in self.incomplete or bool(self.altered[table])
+
+    @property
+    def has_loss(self) -> bool:
+        return self.is_behind or bool(self.incomplete) or any(self.altered.values())
+
+
+@dataclass(frozen=True)
+class Layout:
+    """One kind of database."""
+
+    format: int
+    script: str
+    """SQL that sets the pragmas and creates any missing tables, as earlier releases do."""
+    tables: Sequence[Table]
+    marker: str
+    """The index or table of `script` that a sealed file does not have."""
+    renaming: Sequence[str]
+    """The statements that replace `marker`."""
+    repair: Callable[[sqlite3.Connection, Findings], str]
+    """Makes the sound rows of a damaged file consistent, and returns what may be lost."""
+    decoders: dict[Table, Callable[[Row], object]]
+    """Decode a row, which is the only check of one without a checksum."""
+
+
+def checksum(row: Row) -> int:
+    """Return the checksum of a row, whose values must have the types that SQLite returns: no bool, for example."""
+    return zlib.crc32(_encode(row))
+
+
+def put(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None:
+    """Insert or replace rows, with their checksums."""
+    sums = zip(rows, map(zlib.crc32, map(_encode, rows)), strict=True)
+    if table.has_side_table:
+        _upsert(database, table.name, table.key, table.values, rows)
+        _upsert(database, table.holder, table.key, (table.checksum,), [(row[0], crc) for row, crc in sums])
+    elif table.is_part:
+        database.executemany(_update(table, *table.values, table.checksum), [(*row, crc) for row, crc in sums])
+    else:
+        _upsert(database, table.name, table.key, (*table.values, table.checksum), [(*row, crc) for row, crc in sums])
+
+
+def _upsert(database: sqlite3.Connection, name: str, key: Row, values: Row, rows: Sequence[Row]) -> None:
+    """Write many rows with each statement, because `executemany` waits for the GIL after each row."""
+    first = 0
+    while first < len(rows):
+        # Each row count needs its own prepared statement and sqlite3 caches only 128, so counts are powers of two.
+        count = min(ROWS_PER_STATEMENT, 1 << (len(rows) - first).bit_length() - 1)
+        database.execute(_insert(name, key, values, count), list(chain.from_iterable(rows[first : first + count])))
+        first += count
+
+
+@functools.cache
+def _insert(name: str, key: Row, values: Row, count: int = 1) -> str:
+    rows = ", ".join([f"({', '.join('?' * len(key + values))})"] * count)
+    replace = ", ".join(f"{column} = excluded.{column}" for column in values)
+    return (
+        f"INSERT INTO {name} ({', '.join(key + values)}) VALUES {rows} "
+        f"ON CONFLICT ({', '.join(key)}) DO UPDATE SET {replace}"
+    )
+
+
+def _update(table: Table, *columns: str) -> str:
+    terms, keys = [f"{one} = ?{number}" for number, one in enumerate(table.key + columns, 1)], len(table.key)
+    return f"UPDATE {table.name} SET {', '.join(terms[keys:])} WHERE {' AND '.join(terms[:keys])}"
+
+
+def schema_of(database: sqlite3.Connection) -> dict[str, str]:
+    return dict(database.execute(_SCHEMA))
+
+
+def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> None:
+    """Accept all rows as they are, and compute their checksums. `layout.script` must just have run."""
+    with transaction(database):
+        for statement in layout.renaming:
+            database.execute(statement)
+        totals = record._asdict()
+        for table in layout.tables:
+            columns = {row[1]: row[2] for row in database.execute(f"PRAGMA table_info({table.name})")}
+            store, key = _update(table, table.checksum), table.key[0]
+            if table.has_side_table:
+                store = _insert(table.holder, table.key, (table.checksum,))
+                definition = f"({key} {columns[key]} PRIMARY KEY, {table.checksum} INTEGER) WITHOUT ROWID"
+                database.execute(f"DROP TABLE IF EXISTS {table.holder}")
+                database.execute(f"CREATE TABLE {table.holder} {definition}")
+            elif table.checksum not in columns:
+                database.execute(f"ALTER TABLE {table.name} ADD COLUMN {table.checksum} INTEGER")
+            rows = database.execute(f"SELECT {', '.join(table.columns)} FROM {table.name}")
+            database.executemany(store, ((*row[: len(table.key)], checksum(row)) for row in rows))
+            [(total,)] = database.execute(f"SELECT sum({table.summand()}) FROM {table.holder}")
+            totals[table.checksum] = total or 0
+        database.execute("CREATE TABLE IF NOT EXISTS totals (name TEXT PRIMARY KEY, total INTEGER) WITHOUT ROWID")
+        totals["schema"] = checksum((record.identity, schema_of(database)))
+        database.executemany("REPLACE INTO totals VALUES (?, ?)", totals.items())
+
+
+def keep_totals(database: sqlite3.Connection, layout: Layout) -> None:
+    """Make this connection's changes to a sealed file update its sums."""
+    for table in (one for one in layout.tables if one.is_summed):
+        new, old, key, crc = table.summand("NEW."), table.summand("OLD."), table.key[0], table.checksum
+        changes = {"INSERT": f"+ {new}", "DELETE": f"- {old}", f"UPDATE OF {crc}": f"+ {new} - {old}"}
+        triggers = {
+            f"{event} ON {table.holder}": f"UPDATE totals SET total = total {change} WHERE name = '{crc}'"
+            for event, change in changes.items()
+        }
+        if table.has_side_table:
+            triggers[f"DELETE ON {table.name}"] = f"DELETE FROM {table.holder} WHERE {key} = OLD.{key}"
+        for number, (event, action) in enumerate(triggers.items()):
+            database.execute(f"CREATE TEMP TRIGGER {crc}_{number} AFTER {event} BEGIN {action}; END")
+
+
+def examine(
+    database: sqlite3.Connection, layout: Layout, record: CommitRecord | None, copy: sqlite3.Connection | None = None
+) -> Findings:
+    """Check a whole database, and insert its sound rows into `copy`. Raises sqlite3.Error only for other trouble."""
+    found = Findings()
+
+    def note(reason: str) -> None:
+        found.reason = found.reason or reason
+
+    def rows_of(query: str, *needed_for: Table) -> Iterator[Any]:
+        try:
+            yield from database.execute(query)
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if not is_damage(error):
+                raise
+            note(str(error))
+            found.incomplete.update(needed_for)
+
+    # Unlike quick_check, this compares the indexes with their tables.
+    for (trouble,) in rows_of("PRAGMA integrity_check(1)"):
+        note("" if trouble == "ok" else trouble.splitlines()[-1])
+    if found.reason:
+        database.execute("PRAGMA writable_schema = ON")  # otherwise SQLite reads nothing from a truncated file
+    schema = dict(rows_of(_SCHEMA, *layout.tables))
+    totals = dict(rows_of("SELECT name, total FROM totals")) if "totals" in schema else {}
+    is_sealed = record is not None and layout.marker not in schema and bool(record.position or "totals" in schema)
+    own = CommitRecord(*(one if type(one) is int else 0 for one in map(totals.get, CommitRecord._fields)))
+    found.seal = own if is_sealed else None
+    if is_sealed and totals.get("schema") != checksum((own.identity, schema)):
+        note("its table definitions are altered")
+    elif record and record.position and own.identity not in (0, record.identity):
+        return Findings("another database has taken its place", incomplete=set(layout.tables), is_behind=True)
+    if record and own.position < record.position:
+        note(f"it ends at commit {own.position:,} of {record.position:,}")
+        found.is_behind = True
+    if found.reason and not is_sealed:
+        found.incomplete.update(layout.tables)
+    for table in layout.tables:
+        if not is_sealed and table.name not in schema:
+            continue  # an earlier format
+        source = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
+        query = f"SELECT {', '.join(table.columns)}, {source if is_sealed else f'NULL, 0 FROM {table.name}'}"
+        store = _update(table, *table.values) if table.is_part else _insert(table.name, table.key, table.values)
+        total, decode = 0, layout.decoders.get(table)
+        for stored in rows_of(query, table):
+            row, crc, total = stored[:-2], stored[-2], total + stored[-1]
+            if table.is_part and crc is None and not row[-1]:
+                continue  # never written
+            if not (checksum(row) == crc if is_sealed else _decodes(decode, row)):
+                note(f"a row of the table {table.name} is altered")
+                found.altered[table].append(row[: len(table.key)])
+            elif copy is not None:
+                copy.execute(store.replace(" ", " OR IGNORE ", 1), row)  # an unsealed row may break a constraint
+        if is_sealed and table.is_summed and total != totals.get(table.checksum):
+            note(f"rows of the table {table.name} are missing")
+            found.incomplete.add(table)
+    return found
+
+
+def _decodes(decode: Callable[[Row], object] | None, row: Row) -> bool:
+    try:
+        if decode is not None:
+            decode(row)
+    except (msgspec.DecodeError, ValueError, TypeError):
+        return False
+    return True

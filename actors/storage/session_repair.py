@@ -1,0 +1,74 @@
+"""Makes the sound rows of a damaged session file consistent, and marks the sessions that may have a gap."""
+
+from __future__ import annotations
+
+import secrets
+import sqlite3
+import time
+
+import msgspec
+
+from actors.storage.checksums import Findings
+from actors.storage.session_tables import (
+    BIRTHS,
+    FOLD_RECORDS,
+    MARKS,
+    REPLACING,
+    SEGMENTS,
+    SESSIONS,
+    SUBSCRIPTIONS,
+    VALID,
+)
+from cluster.connection_point.durable.losses import DAMAGED
+from cluster.connection_point.durable.state import decode_state
+from cluster.connection_point.journal import ASIDE
+from cluster.messages.ids import SESSION_MASK
+
+NAMED = 10
+"""How many sessions a report names."""
+_CONTENTS = {
+    SESSIONS: "whole durable sessions",
+    FOLD_RECORDS: "rule state",
+    VALID: "retained publications",
+    REPLACING: "retained publications",
+    BIRTHS: "Sparkplug aliases",
+}
+
+
+def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
+    """Implement `Layout.repair`."""
+    from actors.backup.sessions import skip_result_numbers
+
+    for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS):
+        database.execute(f"DELETE FROM {table.name} WHERE session NOT IN (SELECT session FROM sessions)")
+    # The other parts of a rule's record would give wrong results.
+    parts = [key[:3] for key in found.altered[FOLD_RECORDS]]
+    database.executemany("DELETE FROM fold_records WHERE (session, number, key) = (?, ?, ?)", parts)
+    if found.altered[REPLACING] or REPLACING in found.incomplete:
+        # Nothing could ever replace a value that has lost its key, and it looks like one that never had a key.
+        publication = ", ".join(VALID.key)
+        keyless = f"({publication}) NOT IN (SELECT {publication} FROM replacing)"
+        database.execute(f"DELETE FROM valid WHERE sequence >= 0 AND {keyless}")  # the other rows are notes
+    needed = SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS
+    affects_all = found.is_behind or not found.incomplete.isdisjoint(needed)
+    affected, names = {key[0] for table in needed for key in found.altered[table]}, []
+    for session, encoded in database.execute("SELECT session, state FROM sessions").fetchall():
+        if not affects_all and session not in affected:
+            continue
+        state = decode_state(encoded)
+        names.append(repr(state.client_id))
+        numbers = database.execute("SELECT number FROM subscriptions WHERE session = ?", (session,))
+        state.untold[DAMAGED] = 1, {number: 1 for (number,) in numbers}
+        # As after a restore, positions may be issued again, so the client must discard what it knows about them.
+        state.name = 1 + secrets.randbelow(SESSION_MASK)
+        skip_result_numbers(database, session, state.client_id, int(time.time()) * 1_000_000)
+        if state.mqtt is not None:  # a client discards its packet identifiers when Session Present is 0
+            state.mqtt.sent, state.mqtt.received = {}, {}
+        database.execute("UPDATE sessions SET state = ? WHERE session = ?", (msgspec.msgpack.encode(state), session))
+        newer = session, state.next_position, ASIDE  # the pages of a damaged file can be of different ages
+        database.execute("DELETE FROM segments WHERE session = ? AND last >= ? AND first < ?", newer)
+    lost = list(dict.fromkeys(text for table, text in _CONTENTS.items() if found.affects(table)))
+    if names:
+        more = f" and {len(names) - NAMED:,} more" * (len(names) > NAMED)
+        lost.append(f"notifications or subscriptions of the sessions {', '.join(names[:NAMED])}{more}")
+    return ", ".join(lost) or "records that prevent duplicates"

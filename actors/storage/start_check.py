@@ -1,0 +1,104 @@
+"""Checks all files of a data directory: before a broker starts, and before a backup or an import trusts them.
+
+Only a file whose content is invalid is repaired. One that is locked, unreadable or of a newer format still stops the
+start, because its data are intact.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import shutil
+import sqlite3
+import tempfile
+from pathlib import Path
+
+from actors.storage import session_store, store
+from actors.storage.checked_database import CheckedDatabase
+from actors.storage.checksums import examine, schema_of
+from actors.storage.commit_records import CommitRecord, delete_records, read_record, recorded_files
+from actors.storage.damage import plain_files, read_checked, set_aside
+from actors.storage.database import DamagedFile, connect, store_errors
+from actors.storage.store import CoordinatorStore, store_path
+from cluster.coordinator.stored_state import encode_state
+from cluster.output import manifest
+from cluster.output.continuity import REMEDY, check_manifests
+from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
+
+
+def replace_damaged_state(directory: Path, output: Path | None = None) -> None:
+    """Repair a stopped broker's damaged files. The caller must own the directory. Raises StoreError.
+
+    Args:
+        output: The folder of the matched output. If it is in `directory`, a damaged, missing or outdated manifest
+            moves all of it aside, because no writer continues such a log.
+    """
+    with store_errors(directory):
+        _allow_for_earlier_release(directory)
+        with contextlib.closing(CoordinatorStore(store_path(directory))) as coordinator:
+            for path in session_store.session_files(directory):
+                with contextlib.closing(CheckedDatabase(path, session_store.LAYOUT, timeout_s=5.0)) as sessions:
+                    if sessions.damage and (state := coordinator.read()[0]) is not None:
+                        state.lineage = secrets.token_hex(8)  # so that uplinks send their retained values again
+                        coordinator.write(encode_state(state), None)
+        for path in recorded_files(directory, "*box.db"):
+            if not path.exists():  # its uplink, which checks the rest, may no longer be configured
+                set_aside(path, f"{path.name} was damaged (it is missing); readings that waited in it may be lost")
+                delete_records(path)
+        for path in plain_files(directory):
+            read_checked(path)
+        if output is not None and output.parent == directory and output.is_dir():
+            try:
+                check_manifests(LocalDisk(output), LocalDisk(output))
+            except OutputError as error:
+                if error.expected == manifest.FORMAT:  # a newer version has written it
+                    raise
+                reason = str(error).removesuffix(f"; {REMEDY}")
+                set_aside(output, f"{output.name} was damaged ({reason}); the rows that replays could read are lost")
+
+
+def _allow_for_earlier_release(directory: Path) -> None:
+    """Delete the commit records that an earlier release, which does not keep them, may have made untrue."""
+    coordinator = _names_in(store_path(directory))
+    if store.LAYOUT.marker in coordinator and recorded_files(directory):
+        delete_records(*(one for one in plain_files(directory) if ".json" in one.name))
+        sessions = session_store.session_files(directory)
+        if "totals" not in coordinator and not any("totals" in _names_in(one) for one in sessions):
+            delete_records(*sessions, store_path(directory))  # it has started with --fresh
+
+
+def _names_in(path: Path) -> set[str]:
+    """Return a database's tables and indexes. It reads a copy, because opening would cut a damaged log short."""
+    with contextlib.suppress(OSError, sqlite3.Error, UnicodeDecodeError), tempfile.TemporaryDirectory() as folder:
+        for one in (path, *path.parent.glob(f"{path.name}-wal")):
+            shutil.copy(one, folder)
+        with contextlib.closing(sqlite3.connect(Path(folder, path.name))) as database:
+            return set(schema_of(database))
+    return set()
+
+
+def database_records(directory: Path) -> dict[Path, CommitRecord | None]:
+    """Return the records for `check_copies`. Read them before copying, so that they are not ahead of the copies."""
+    paths = {
+        *recorded_files(directory, "*.db"),
+        *session_store.session_files(directory),
+        *directory.glob("coordinator.db"),
+    }
+    return {path: read_record(path) for path in paths}
+
+
+def check_copies(folder: Path, records: dict[Path, CommitRecord | None]) -> None:
+    """Raise StoreError if a database that was copied to `folder` is damaged, or a recorded one is missing there."""
+    from actors.uplink import outbox_file
+
+    layouts = {"coordinator": store.LAYOUT, "sessions": session_store.LAYOUT}
+    for path, record in records.items():
+        layout, reason = layouts.get(path.stem.partition("-")[0], outbox_file.LAYOUT), "it is missing"
+        if (copy := folder / path.name).exists():
+            with store_errors(path), contextlib.closing(connect(copy, layout.format, timeout_s=0)) as database:
+                reason = examine(database, layout, record).reason
+        if reason:
+            raise DamagedFile(
+                f"{path} is damaged ({reason}); a start of the broker keeps it, and recovers what is sound"
+            )

@@ -1,0 +1,210 @@
+"""Damage to single files: what is noticed, what is kept, and what raises no alarm."""
+
+import os
+import random
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.msgpack import encode
+
+from actors.backup.archive import BackupError
+from actors.backup.making import make_backup
+from actors.storage import checked_database, session_store, store
+from actors.storage.damage import storage_faults
+from actors.storage.database import StoreError
+from actors.storage.start_check import replace_damaged_state
+from actors.uplink.outbox_file import OutboxFile
+from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.state import SavedState, decode_state
+from cluster.connection_point.journal import Append, DeadLetter, SaveSession, SaveSubscription, SaveValid
+from cluster.uplink.store import Waiting
+from tests.support.brokers.edge import edge_config
+
+FILE = "sessions-0.db"
+
+
+@pytest.fixture(autouse=True)
+def _without_the_watching_thread(monkeypatch):
+    monkeypatch.setattr(checked_database, "WATCH_S", 3600)
+
+
+def opened(folder):
+    return closing(session_store.SessionFiles(folder, 0, 1000))
+
+
+def queued(session, n):
+    return Append(session, n, n, encode([StoredNotification(("p", 1, 1), n, b"", b"value-%d-%03d" % (session, n))]))
+
+
+def fill(files):
+    for session, name in enumerate(("ana", "bob")):
+        state = SaveSession(session, encode(SavedState(name, 1, 60, 0, 1000, 0, [], 0, {})))
+        retained = SaveValid("p", 1, session, 1, None, True, b"on", f"lamp\0{name}", 1)
+        files.write([state, SaveSubscription(session, 0, "true", "block", b""), retained])
+        files.write([queued(session, n) for n in range(1, 100)])
+    return files.read()
+
+
+def read(folder):
+    with opened(folder) as files:
+        return files.read()
+
+
+def reports(folder):
+    return " ".join(one.text for one in storage_faults(folder))
+
+
+def has_gap(session):
+    return "damaged" in decode_state(session.state).untold
+
+
+def execute(path, script):
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(script)
+
+
+@pytest.fixture
+def whole(tmp_path):
+    with opened(tmp_path) as files:
+        return fill(files)
+
+
+@pytest.mark.parametrize(
+    "count", [pytest.param(25, marks=pytest.mark.full), pytest.param(1200, marks=pytest.mark.slow)]
+)
+def test_no_flipped_bit_alters_or_silently_removes_a_row(tmp_path, whole, count):
+    content, rng = (tmp_path / FILE).read_bytes(), random.Random(count)
+    used = [at for at in range(len(content)) if content[at] and not 60 <= at < 64]  # that would be a newer format
+    page_headers = [at for at in range(len(content)) if at % 4096 < 12 or at < 60]
+    for _ in range(count):
+        shutil.copytree(tmp_path / "commits", (folder := tmp_path / "copy") / "commits")
+        at, flipped = rng.choice(rng.choice((used, page_headers))), bytearray(content)
+        flipped[at] ^= 1 << rng.randrange(8)
+        (folder / FILE).write_bytes(flipped)
+        found = read(folder)
+        assert found == whole or "may be lost" in reports(folder), at
+        assert set(found.valid) <= set(whole.valid), at
+        for one in found.sessions:
+            assert set(one.segments) <= set(whole.sessions[one.session].segments), at
+            assert one == whole.sessions[one.session] or has_gap(one), at
+        shutil.rmtree(folder)
+
+
+@pytest.mark.parametrize(
+    ("change", "gaps"),
+    [
+        ("UPDATE segments SET first = 4", [False, True]),
+        (session_store.LAYOUT.script + "UPDATE segments SET entries = x'11'", [False, True]),
+        ("UPDATE segments SET session = 3", [True, True]),
+        ("DELETE FROM segments", [True, True]),
+    ],
+    ids=["altered", "undecodable in an earlier release's file", "altered key", "vanished"],
+)
+def test_one_bad_row_costs_only_that_row_and_its_session_is_named(tmp_path, whole, change, gaps):
+    execute(tmp_path / FILE, f"{change} WHERE session = 1 AND last = 5")
+    damaged, found = (tmp_path / FILE).read_bytes(), read(tmp_path)
+    assert ([len(one.segments) for one in found.sessions], found.valid) == ([99, 98], whole.valid)
+    assert list(map(has_gap, found.sessions)) == gaps
+    assert "'bob' may be lost" in reports(tmp_path)
+    assert (tmp_path / f"{FILE}.damaged-1").read_bytes() == damaged
+    (tmp_path / f"{FILE}.damaged-1").unlink()
+    assert (read(tmp_path), reports(tmp_path)) == (found, "")
+
+
+@pytest.mark.usefixtures("whole")
+def test_another_brokers_file_is_neither_backed_up_nor_served(tmp_path):
+    with opened(tmp_path / "other") as files:
+        fill(files)
+    shutil.copy(tmp_path / "other" / FILE, tmp_path)
+    with pytest.raises(BackupError, match=f"{FILE} is damaged"):
+        make_backup(edge_config(tmp_path), None, tmp_path / "backup.zip")
+    assert not read(tmp_path).sessions
+    assert "another database" in reports(tmp_path)
+
+
+@pytest.mark.parametrize("torn_bytes", [0, 5000])
+def test_a_crash_during_a_commit_raises_no_alarm(tmp_path, torn_bytes):
+    with opened(data := tmp_path / "data") as files:
+        fill(files)
+        shutil.copytree(data, crashed := tmp_path / "crashed")
+        files.write([queued(0, 100)])
+        (crashed / f"{FILE}-wal").write_bytes((data / f"{FILE}-wal").read_bytes()[: -torn_bytes or None])
+    assert (len(read(crashed).sessions[0].segments), reports(crashed)) == (99 if torn_bytes else 100, "")
+
+
+@pytest.mark.full(after=1)
+@pytest.mark.usefixtures("whole")
+@pytest.mark.parametrize("renames", [4, 3, 2, 1, 0])
+def test_a_crash_during_a_repair_loses_nothing_more(tmp_path, monkeypatch, renames):
+    execute(tmp_path / FILE, "DELETE FROM segments WHERE last = 5")
+    steps = [Path.rename] * renames
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", lambda *paths: steps.pop()(*paths))
+        with pytest.raises(IndexError):
+            read(tmp_path)
+    assert [(len(one.segments), has_gap(one)) for one in read(tmp_path).sessions] == [(98, True)] * 2
+    assert FILE in reports(tmp_path)
+
+
+@pytest.mark.usefixtures("whole")
+@pytest.mark.parametrize("fresh", [False, True])
+def test_the_use_by_a_release_without_checksums_raises_no_alarm(tmp_path, fresh):
+    replace_damaged_state(tmp_path)
+    store.AutoscalerFile(tmp_path).write_autoscaler(b"{}")
+    (tmp_path / "autoscaler.json").write_bytes(b"{ }")
+    execute(tmp_path / FILE, session_store._OPEN + "DELETE FROM segments WHERE last < 5; UPDATE valid SET settled = 0")
+    for path in tmp_path.glob("*.db") if fresh else ():
+        path.unlink()
+    execute(tmp_path / "coordinator.db", store._OPEN + "INSERT INTO lives VALUES (1, 1)")
+    replace_damaged_state(tmp_path)
+    assert (len(read(tmp_path).valid), reports(tmp_path)) == (0 if fresh else 2, "")
+
+
+@pytest.mark.parametrize("pattern", [FILE, f"{FILE}-wal", "**/sessions*"])
+def test_a_file_that_is_deleted_while_open_is_written_again(tmp_path, pattern):
+    with opened(tmp_path) as files:
+        fill(files)
+        for path in tmp_path.glob(pattern):
+            path.unlink()
+        files.write([queued(0, 100)])
+        files._store._file.watch()
+        assert "all its rows were recovered" in reports(tmp_path)
+        files.write([queued(0, 101)])
+    assert len(read(tmp_path).sessions[0].segments) == 101
+
+
+@pytest.mark.usefixtures("whole")
+def test_a_file_that_is_overwritten_while_open_takes_no_more_writes(tmp_path):
+    path = tmp_path / FILE
+    with opened(tmp_path) as files:
+        files.read()
+        for value in (b"value-1-050", b"value-1-054"):
+            assert not reports(tmp_path)
+            path.write_bytes(path.read_bytes().replace(b"value-1-050", value))
+            os.utime(path, (0, path.stat().st_mtime + 1))  # a file system's clock is coarse
+            files._store._file.watch()
+        assert "'bob' may be lost" in reports(tmp_path)
+        with pytest.raises(StoreError, match="damaged while in use"):
+            files.write([queued(0, 100)])
+
+
+def test_altered_dead_letters_are_not_read_and_new_ones_are(tmp_path):
+    with opened(tmp_path) as files:
+        files.write([DeadLetter(b'{"n":10}')])
+        session_store.dead_letters_path(tmp_path, 0).write_bytes(b'{"n":1}\n')
+        assert "dead-letters-0.jsonl" in reports(tmp_path)
+        assert session_store.read_dead_letters(tmp_path) == []
+        files.write([DeadLetter(b'{"n":2}')])
+    assert session_store.read_dead_letters(tmp_path) == [b'{"n":2}']
+
+
+def test_a_reading_that_is_altered_while_it_waits_in_an_outbox_is_not_returned(tmp_path):
+    with closing(OutboxFile(tmp_path / "outbox.db")) as outbox:
+        with outbox.transaction():
+            outbox.append([Waiting(1, None, b"one"), Waiting(2, "key", b"two")])
+        outbox._database.execute("UPDATE waiting SET entry = x'010203' WHERE place = 1")
+        assert [one.entry for one in outbox.waiting(0, 9, 99)] == [bytes(3), b"two"]
+    assert "outbox.db" in reports(tmp_path)
