@@ -23,9 +23,8 @@ from unittest.mock import patch
 
 import msgspec
 
-from cluster.client import Client
 from cluster.config import config_from
-from cluster.messages import DATA_LAYERS, OperatorRequest
+from cluster.messages import DATA_LAYERS
 from cluster.mqtt import packets
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import Properties
@@ -163,20 +162,11 @@ class Churn:
         """Keeps the slices alive after their end, since a real process frees everything when it exits."""
 
     def request(self, kind, **arguments):
-        answer = self.assembly.request(OperatorRequest(kind, msgspec.json.encode(arguments)))
-        self.network.wake()
+        answer = self.network.request(kind, **arguments)
         assert not answer.error, answer.error
 
     def client(self, client_id=None, **options):
-        def connector(address=None):
-            async def connect(factory):
-                return self.network.open(factory(), address=address)
-
-            return connect
-
-        rng, login = random.Random(self.rng.random()), {"user": "fleet", "password": PASSWORD}
-        options |= {"client_id": client_id, "instance": rng.getrandbits(63), "rng": rng, "backoff_s": (0.05, 0.2)}
-        return Client([connector()], resolve=connector, **login, **options)
+        return self.network.client(client_id, user="fleet", password=PASSWORD, **options)
 
     def reading(self):
         truck = self.rng.randrange(4)

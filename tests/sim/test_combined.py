@@ -1,44 +1,83 @@
-"""Checks safety and liveness with features combined (`combined/`), and that each mutant there is caught."""
+"""Runs seeds of the swarm simulator (`combined/`), and checks that it catches each of its mutants."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.sim.combined.mutants import MUTANTS, applied
-from tests.sim.combined.scenario import SHARING, play
+from tests.sim.combined.mutants import MUTANTS
+from tests.sim.combined.scenario import play
+from tests.support.selection import slow
 
 KNOWN = {
-    "will-reserves-credit": (1, "liveness"),
-    "payload-not-bound": (4, "safety"),
-    "filter-sees-attributes-only": (2, "safety"),
-    "sdk-brings-payload": (2, "safety"),
-    "any-key": (33, "liveness"),
-    "deadline-runs-while-paused": (0, "liveness"),
-    "stale-acknowledgement": (18, "liveness"),
-    "arrival-counts-as-seen": (14, "liveness"),
-    "one-role-per-subject": (3, "safety"),
-    "original-for-last-reading": (3, "safety"),
-    "original-for-each-reading": (3, "safety"),
+    "no-gate": (0, "hole", "aim,expiry,clean-start,sdk-publisher"),
+    "matchers-change-early": (0, "hole", "aim,unsubscribe,sdk-publisher,mqtt-session"),
+    "ended-session-acknowledges": (6, "hole", "aim,clean-start,sdk-publisher"),
+    "end-reported-early": (9, "liveness", "aim,clean-start,sdk-publisher"),
+    "users-in-force-early": (39, "hole|liveness", "aim,users,subscriber-role,sdk-publisher"),
+    "rule-ends-early": (5, "liveness|results", "conditions,failed-giver"),
+    "gate-holds-everything": (0, "liveness", "full-disk,unsubscribe"),
+    "will-deleted-early": (6, "liveness", "aim,wills,devices"),
+    "older-values-follow": (1, "older", "aim,retained,sdk-publisher,clean-session"),
+    "qos0-redelivered": (1, "duplicate", "crash,qos0,devices,mqtt-session"),
+    "queue-out-of-order": (0, "hole|order", "away"),
+    "no-redelivered-flag": (0, "duplicate", "away,sdk-session"),
+    "sent-up-to-the-gap": (0, "duplicate", "aim,crash,sdk-session"),
+    "promised-before-stored": (0, "hole|liveness", "aim,crash,slow-disks"),
+    "sequences-not-restored": (1, "duplicate", "aim,sdk-publisher,sdk-session"),
+    "taken-by-both-homes": (0, "duplicate", "move,slow-disks,sdk-publisher,sdk-session"),
+    "marks-end-early": (0, "duplicate|hole", "aim,move,slow-disks,sdk-publisher,sdk-session"),
+    "arrival-counts-as-seen": (8, "liveness|hole", "away,sdk-session"),
+    "stale-acknowledgement": (22, "liveness", "users,rates,cut,devices,wills"),
+    "repeated-publish-is-new": (1, "duplicate", "cut,crash,slow-disks,qos2,devices"),
+    "exchanges-not-resumed": (4, "duplicate|hole|liveness", "handshakes,cut,qos2,devices,mqtt-session"),
+    "exchange-before-stored": (16, "duplicate|hole|liveness", "aim,crash,slow-disks,qos2,devices,mqtt-session"),
+    "group-deduplicates-like-others": (1, "liveness", "aim,crash,slow-disks,group,sdk-publisher"),
+    "will-reserves-credit": (2, "liveness", "users,rates,wills,devices,cut"),
+    "deadline-runs-while-paused": (1, "liveness", "users,flood"),
+    "payload-not-bound": (7, "forgery", "users,devices"),
+    "filter-sees-attributes-only": (0, "forgery", "users,devices,publisher-role"),
+    "sdk-brings-payload": (2, "forgery", "users,sdk-publisher,publisher-role"),
+    "any-key": (5, "liveness", "users,retained,devices,sdk-publisher"),
+    "one-role-per-subject": (27, "leak", "users,tokens,sdk-session,mqtt-session"),
+    "original-for-last-reading": (5, "leak", "users,split,devices"),
+    "original-for-each-reading": (0, "duplicate", "split,devices,mqtt-session"),
+    "no-barrier": (0, "liveness|results", "conditions,wide"),
+    "no-watermarks": (2, "liveness|results", "conditions"),
+    "giver-goes-on": (1, "liveness|results", "conditions,wide"),
+    "cut-not-stored": (2, "liveness|results", "conditions"),
+    "narrows-early": (0, "liveness|results", "conditions"),
+    "missing-answer-is-no": (2, "withheld", "sources,cut,move,lost-relays"),
+    "narrower-before-wider": (3, "withheld", "sources,move,lost-relays"),
+    "lease-from-receipt": (0, "withheld", "sources,slow-sensor"),
+    "crashed-answer-forgotten": (2, "withheld", "sources,crash,lost-relays"),
+    "narrow-box-of-not": (0, "withheld", "sources"),
+    "unannounced-attribute-passes": (16, "withheld", "sources,slow-sensor"),
+    "awake-without-confirmation": (0, "withheld", "sources,slow-sensor"),
+    "lost-source-forgotten": (18, "withheld", "sources,silent-sensor"),
+    "passive-wakes": (7, "liveness", "sources"),
 }
-"""For each mutant, the seed that is tried first and the invariant that it breaks."""
+"""For each mutant, the seed that is tried first, the invariants that it may break, and the features that expose it."""
+RARE = ()
+"""Few seeds catch these, so the search is long whenever a change of the code changes the schedules."""
 
 
 @pytest.mark.full(after=40)
-@pytest.mark.parametrize("seed", [*range(60), *SHARING[:5], 295063719])  # the last widens a role during a recovery
+@pytest.mark.parametrize("seed", range(120))
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 
 
-def test_a_seed_is_the_same_run_each_time():
-    first, second = play(5), play(5)
-    assert first.trace == second.trace
-    assert first.deliveries
+def test_a_seed_with_all_workloads_is_the_same_run_each_time():
+    first, second = (play(5, forced="+traffic,+conditions,+sources") for _ in range(2))
+    assert first == second
+    assert first.failure is None
+    assert all(any(sign in line for line in first.trace) for sign in (" gets #", " gives ", " has awake sources"))
 
 
-@pytest.mark.full(after=5)
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.full(after=2)
+@pytest.mark.parametrize("name", [slow(name) if name in RARE else name for name in MUTANTS])
 def test_the_mutant_is_found(name):
-    first, invariant = KNOWN[name]
-    with applied(name):
-        failures = (play(seed).failure or "" for seed in (first, *range(200)))
-        assert any(failure.startswith(f"Violation: {invariant}") for failure in failures)
+    first, invariants, features = KNOWN[name]
+    expected = tuple(f"Violation: {one}" for one in invariants.split("|"))
+    with MUTANTS[name]():
+        assert any((play(seed, forced=features).failure or "").startswith(expected) for seed in (first, *range(400)))

@@ -1,14 +1,11 @@
-"""A seeded simulation of features in combination: MQTT and SDK clients, wills, retained messages, rate limits, tokens,
-roles that change, and durable readers that stop early. In reading order:
+"""The swarm simulator: each seed runs a random subset of workloads and faults in one cluster. In reading order:
 
-roles       the roles, with a plain model of what each allows, and their history in a run
-messages    what publishers send, honest and forged
-ledger      the two invariants: safety at each delivery, liveness at the end
-network     the cluster's state machines, sockets and an event loop on a simulated clock
-devices     MQTT publishers and subscribers
-programs    publishers and durable readers that use the SDK's `Client`
-splitting   messages with several readings, and their invariants
-scenario    one run: who takes part, and which faults occur
-mutants     faults in the product that the simulation must find
-command     the command line
+features     what a seed can turn on
+scenario     one run
+network      the cluster's state machines, sockets, lanes and disks on a simulated clock
+faults       the faults of the cluster, and crashes aimed at a kind of write
+traffic      the main workload, with its `roles`, `messages`, `devices` and `subscribers`; `ledger` has its invariants
+conditions   the workload of divided conditions
+sources      the workload of sleeping sources
+mutants      faults in the product that the simulation must find
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import time
 from contextlib import nullcontext
@@ -17,12 +18,13 @@ def command(play, mutants, summary):
     @click.option("--first", default=0, show_default=True, help="The first of them.")
     @click.option("--replay", type=int, help="Print the trace of one seed.")
     @click.option("--mutant", type=click.Choice(sorted(mutants)), help="Break the product in this way first.")
-    def main(seeds, first, replay, mutant):
+    def main(seeds, first, replay, mutant, **options):
+        gc.set_threshold(50_000)  # the default spends a tenth of the time on collections
         began, failed, deliveries = time.process_time(), [], 0
         chosen = range(first, first + seeds) if replay is None else [replay]
         with nullcontext() if mutant is None else mutants[mutant]():
             for seed in chosen:
-                outcome = play(seed)
+                outcome = play(seed, **options)
                 deliveries += outcome.deliveries
                 if replay is not None:
                     print("\n".join(outcome.trace))

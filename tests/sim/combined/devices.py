@@ -11,8 +11,7 @@ from cluster.mqtt.packets import Properties
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
 from tests.sim.client import require
-from tests.sim.combined.ledger import Delivery
-from tests.sim.combined.messages import mqtt_message
+from tests.sim.combined.messages import mqtt_message, split_message
 
 IN_FLIGHT = 10
 EXPECTED_ENDS = (
@@ -27,7 +26,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, client):
         self._client, self._reader = client, PacketReader(1 << 20, version=client.version)
         self.began, self.will, self.unanswered = client.run.now, None, []
-        self.is_in = self.is_over = self.said_goodbye = False
+        self.is_in = self.is_over = self.said_goodbye = self.is_processed = False
         self.changed = asyncio.Event()
 
     def connection_made(self, transport):
@@ -43,7 +42,9 @@ class Connection(asyncio.Protocol):
                 self._client.run.note(text)
                 require(packet.reason in EXPECTED_ENDS, f"liveness: {text}")
             elif isinstance(packet, packets.ConnackPacket):
-                self._client.run.note(f"{self._client.name} at {self.socket.peer} has {packet.reason!r}")
+                self._client.run.note(
+                    f"{self._client.name} at {self.socket.peer} has {packet.reason!r}, {packet.session_present}"
+                )
                 self.is_in, self.is_resumed = not packet.reason, packet.session_present
             else:
                 self._client.receive(self, packet)
@@ -70,7 +71,7 @@ class MqttClient:
     def will(self):
         return None
 
-    async def connect(self):
+    async def connect(self, *, clean_start=False, expiry_s=86_400):
         """Return a connection that is logged in."""
         while True:
             connection = Connection(self)
@@ -81,11 +82,11 @@ class MqttClient:
                 continue
             self.connections.append(connection)
             will = connection.will = self.will()
-            expiry = 86_400 if self.is_persistent and self.version == 5 else None
+            expiry = expiry_s if self.is_persistent and self.version == 5 else None
             connect = packets.ConnectPacket(
                 version=self.version,
                 client_id=self.name,
-                clean_start=not self.is_persistent,
+                clean_start=clean_start or not self.is_persistent,
                 username=self.login.user,
                 password=self.run.password(self.login).encode(),
                 will=will and packets.Will(will.topic, will.payload, 1, will.retain, _properties(will)),
@@ -109,47 +110,51 @@ def _packet(message, packet_id, *, duplicate=False):
 class Device(MqttClient):
     """Publishes in bursts, and sometimes leaves between two of them, with or without DISCONNECT."""
 
-    def __init__(self, run, name, login, bursts):
-        super().__init__(run, name, login, is_persistent=run.rng.random() < 0.3)
-        self._bursts, self._has_will = bursts, run.rng.random() < 0.7
+    def __init__(self, ledger, name, login, sizes=(1, 1, 2, 3, 6)):
+        run = ledger.run
+        super().__init__(run, name, login, is_persistent=run.rng.random() < 0.6)
+        self._ledger, self._sizes, self._left = ledger, sizes, []
         self._in_flight, self._released, self._packet_id = {}, set(), 0
-        self.retained = []
-
-    def _new_message(self, number, topic):
-        return mqtt_message(self.run.rng, number, self.login, topic, self.version)
+        self.wills = []
 
     def _message(self, level, *, retain):
-        message = self.run.ledger.add(lambda number: self._new_message(number, f"dev/{self.login.user}/{level}"))
-        message.retain = retain
+        topic = f"dev/{self.login.user}/{level}"
+        if self.run.sometimes("split", 0.7):
+            message = self._ledger.add(split_message, self.login, topic)
+        else:
+            message = self._ledger.add(mqtt_message, self.login, topic, self.version)
         if retain:
-            self.retained.append(message)
+            message.retain, message.key = True, level
         return message
 
     def will(self):
-        if not self._has_will:
+        if "wills" not in self.run.features:
             return None
-        will = self._message("will", retain=self.run.rng.random() < 0.3)
-        will.sent = self.run.now
+        will = self._message("will", retain=self.run.sometimes("retained", 0.3))
+        will.sent, will.is_resent = self.run.now, True  # the wills of several connections have no order
+        self.run.note(f"{self.name} has the will #{will.number}; persistent: {self.is_persistent}")
+        self.wills.append(will)
         return will
 
     async def act(self):
-        rng, connection = self.run.rng, await self.connect()
-        for count in self._bursts:
-            await asyncio.sleep(rng.random())
-            waiting = deque(self._burst(count))
+        run, connection = self.run, await self.connect()
+        while await run.pause():
+            waiting = deque(self._burst(count := run.rng.choice(self._sizes)))
             while not await self._publish(connection, waiting):
                 connection = await self.connect()
                 self._send_again(connection, waiting)
-            if rng.random() < 0.2:
+            if count > 100:
+                break
+            if run.rng.random() < 0.15:
                 await self._leave(connection)
                 connection = await self.connect()
         await self._leave(connection)
 
     def _burst(self, count):
-        rng = self.run.rng
-        qos = 0 if count > 100 else rng.choice((0, 1, 1, 2))
+        levels = [qos for qos in range(3) if f"qos{qos}" in self.run.features] or [1]
+        qos = 0 if count > 100 else self.run.rng.choice(levels)
         for _ in range(count):
-            retain = qos > 0 and rng.random() < 0.3
+            retain = qos > 0 and self.run.sometimes("retained", 0.5)
             message = self._message("state" if retain else "air", retain=retain)
             message.qos = qos
             yield message
@@ -160,7 +165,9 @@ class Device(MqttClient):
             if not await connection.until(lambda: len(self._in_flight) < IN_FLIGHT):
                 return False
             message = waiting.popleft()
-            message.sent = message.sent or self.run.now
+            if not message.is_resent:
+                is_exact = self.is_persistent and message.qos == 2
+                message.sent, message.stream = self.run.now, (self.name, 0 if is_exact else len(self.connections))
             self.run.note(f"{self.name} publishes #{message.number} {message}")
             self._packet_id += 1
             if message.qos:
@@ -171,6 +178,10 @@ class Device(MqttClient):
         return await connection.until(lambda: not self._in_flight)
 
     def _send_again(self, connection, waiting):
+        for message in self._in_flight.values():
+            message.is_resent = True
+            if not (connection.is_resumed and message.qos == 2):
+                message.may_repeat, message.stream = True, None
         if not connection.is_resumed:
             waiting.extendleft(one for key, one in reversed(self._in_flight.items()) if key not in self._released)
             self._in_flight.clear()
@@ -187,76 +198,47 @@ class Device(MqttClient):
         else:
             del self._in_flight[packet.packet_id]
         if not isinstance(packet, packets.PubcompPacket):
-            self.run.ledger.answered(message, self._outcome(message, packet.reason))
+            self._ledger.answered(message, self._outcome(message, packet.reason))
 
     def _outcome(self, message, reason):
         if self.version < 5:  # MQTT 3.1.1 cannot reject a publication
-            return "accepted" if self.run.ledger.is_allowed(message) else None
+            return "accepted" if self._ledger.is_allowed(message) else None
         return {Reason.SUCCESS: "accepted", Reason.QUOTA_EXCEEDED: "not retained"}.get(reason, "refused")
+
+    def drop(self):
+        """Close the connection without DISCONNECT."""
+        if self.connections and (connection := self.connections[-1]).is_in and not connection.is_over:
+            self.run.note(f"{self.name} leaves{' with DISCONNECT' * connection.said_goodbye}")
+            self._left.append(connection)
+            connection.socket.close()
 
     async def _leave(self, connection):
         """Close the connection, and wait until the broker has processed everything sent on it."""
         if not connection.is_over and self.run.rng.random() < 0.5:
             connection.said_goodbye = True
             connection.send(packets.DisconnectPacket())
-        self.run.note(f"{self.name} leaves{' with DISCONNECT' * connection.said_goodbye}")
-        connection.socket.close()
-        await self.run.until(lambda: not self.run.knows(connection.socket))
+        self.drop()
+        roles, socket = self.run.network.assembly.roles, connection.socket
+        await self.run.until(
+            lambda: socket.peer not in roles or socket.number not in roles[socket.peer].machine._mqtt.clients,
+            lambda: "a closed connection stays",
+        )
+        await self.run.until(self.run.network.is_moving, lambda: "the network stands still")
         await asyncio.sleep(0.2)  # time to reach a persistent session's home connection point
-        # A recovery holds a will back, and a crash of its connection point meanwhile may still lose it.
-        await self.run.until(lambda: not self.run.is_publishing_will(), lambda: "a will is never published")
-        if connection.socket.was_lost or not self.run.was_calm(self.login, connection.began):
-            return
-        # Nothing is kept for a closed connection but its will.
-        owed = [] if self.run.has_crashes else connection.unanswered
-        if connection.will is not None and connection.said_goodbye:
-            connection.will.must_not_come = not self.run.has_crashes
-        elif connection.will is not None:
-            owed = [*owed, connection.will]
-        for message in filter(self.run.ledger.is_allowed, owed):
-            self.run.ledger.answered(message, "accepted")
+        connection.is_processed = not socket.was_lost
 
-
-class Subscriber(MqttClient):
-    """Subscribes to all topics; a persistent one does so once, and is sometimes away."""
-
-    def __init__(self, run, name, login, *, is_persistent):
-        super().__init__(run, name, login, is_persistent=is_persistent)
-        self.is_ready, self.retained, self.request = False, {}, packets.TopicRequest("#", 1)
-
-    async def act(self):
-        while True:
-            connection = await self.connect()
-            if self.is_persistent and self.is_ready:
-                require(connection.is_resumed, f"liveness: {self.name} has lost its session")
-            else:
-                connection.send(packets.SubscribePacket(1, (self.request,)))
-            if self.run.has_faults and self.is_ready and self.run.rng.random() < 0.5:
-                await asyncio.sleep(self.run.rng.random())
-                connection.socket.close()
-                await asyncio.sleep(self.run.rng.random())
-            await connection.until(lambda: False)
-
-    def receive(self, connection, packet):
-        if isinstance(packet, packets.SubackPacket):
-            self.is_ready = True
-            return
-        self._take(connection, packet)
-        if packet.qos:
-            connection.send(packets.PubackPacket(packet.packet_id))
-
-    def _take(self, connection, packet):
-        properties = packet.properties.user_property if self.version == 5 else None
-        delivery = Delivery(packet.topic, packet.payload, properties)
-        message = self.run.ledger.delivered(self.name, self.login, connection.began, delivery)
-        if packet.retain:
-            self.retained.setdefault(packet.topic, []).append(message)
-        return message
-
-    def missing(self):
-        if not self.is_persistent:
-            return []
-        ledger = self.run.ledger
-        numbers = ledger.missing(self.name, self.login, self.run.owed_since(self.login))
-        # With QoS 0, messages in flight when a connection closes are not redelivered.
-        return [number for number in numbers if ledger.messages[number].qos or len(self.connections) == 1]
+    def settle(self):
+        """Record the unanswered messages that must arrive, and return the wills that must not. The faults are over."""
+        run, unwanted = self.run, []
+        for connection in self._left:
+            if self.login.token_role and run.now - connection.began > run.token_s - 1:
+                continue
+            is_calm = connection.is_processed and run.was_calm(connection.began)
+            owed = [*connection.unanswered] if is_calm and not run.crashes else []
+            if connection.said_goodbye:
+                unwanted += [connection.will] if is_calm and not run.crashes else []
+            elif connection.will and (is_calm or self.is_persistent):
+                owed.append(connection.will)
+            for message in filter(self._ledger.is_allowed, owed):
+                self._ledger.answered(message, "accepted")
+        return unwanted

@@ -1,10 +1,14 @@
-"""The invariants of each run.
+"""The invariants of the traffic.
 
-Safety, checked at each delivery: no attribute, payload or property contradicts the publisher's role, and nobody
-receives what its role excludes. While a change of the users is pending, either role counts.
+Safety, checked at each delivery:
 
-Liveness, checked after the faults have ended: everything accepted is delivered to each durable subscriber that was
-allowed to get it all along, and a dead letter is something that the program saw `max_deliver` times.
+* No attribute, payload or property contradicts the publisher's role, and nobody receives what its role excludes. While
+  a change of the users is pending, either role counts, but a subscriber's old role only briefly.
+* A subscription has no hole: with a message, it has every earlier one of that publisher that was acknowledged.
+* Each publisher's messages keep their order, and nothing arrives twice unless the protocol allows it.
+* An older retained value never follows a newer one.
+
+Liveness, after the faults: every accepted reading reaches each durable subscription that could get it all along.
 """
 
 from __future__ import annotations
@@ -12,6 +16,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from dataclasses import dataclass
+from math import inf
 
 from tests.sim.client import require
 from tests.sim.combined.messages import ROOT, number_in
@@ -25,80 +30,144 @@ class Delivery:
     payload: bytes | None
     properties: tuple | None
     attributes: dict | None = None
+    is_initial: bool = False
 
 
 class Ledger:
-    """Records all messages of a run and their deliveries to each subscriber."""
+    """Records all messages of a run, and when each was first delivered to anybody (`seen`)."""
 
-    def __init__(self, history, note):
-        self.history, self._note = history, note
-        self.messages = []
-        self.got = {}
+    def __init__(self, run):
+        self.run, self.messages, self.seen = run, [], {}
 
-    def add(self, make):
-        """Return the message that `make` builds from the next number."""
-        self.messages.append(make(len(self.messages)))
+    def add(self, make, *arguments):
+        self.messages.append(make(self.run.rng, len(self.messages), *arguments))
         return self.messages[-1]
 
-    def _versions(self, message):
-        """Return each role that the publisher may have had, with the attributes under it, or None if it refuses."""
-        roles = self.history.rights(message.login, message.sent)
-        return [(one, one and one.applied(message.login.user, message.attributes_under(one))) for one in roles]
+    def versions(self, message):
+        """Return each role that the publisher may have had, with the readings under it."""
+        return [(one, message.readings_under(one)) for one in self.run.history.rights(message.login, message.sent)]
 
     def is_allowed(self, message):
         """Return whether the broker has to accept a message."""
-        return message.is_honest and all(attributes for _, attributes in self._versions(message))
+        return message.is_honest and all(readings for _, readings in self.versions(message))
 
     def answered(self, message, outcome):
-        self._note(f"#{message.number} is {outcome}")
+        self.run.note(f"#{message.number} is {outcome}")
         require(outcome != "refused" or not self.is_allowed(message), f"liveness: {message} is refused")
-        message.outcome = outcome
+        message.outcome, message.answered = outcome, self.run.now
 
-    def delivered(self, name, login, since, delivery):
-        """Check a delivery to a subscriber that has connected at `since`; return the message."""
+    def successors(self, message):
+        """Return the retained messages that replace this one."""
+        # The manual lets a device's retransmission replace a newer value, and a new role may have other keys.
+        if message.key is None or message.is_resent or not self.run.history.is_constant(message.login):
+            return []
+        place = message.key, message.topic
+        return [one for one in self.messages[message.number + 1 :] if (one.key, one.topic) == place]
+
+
+class Account:
+    """What one subscription has received, as (message, reading), and is owed. A shared group has one account.
+
+    asked, since: when the subscription was requested and confirmed.
+    only_part: the filter matches this reading of each split message, and nothing else.
+    is_lossless: no connection has ended, which may lose messages with QoS 0.
+    """
+
+    def __init__(self, ledger, name, login, *, only_part=None, is_group=False, wants_valid=False):
+        self._ledger, self._run, self.name, self._login = ledger, ledger.run, name, login
+        self.only_part, self.is_group, self.wants_valid = only_part, is_group, wants_valid
+        self.is_lossless = True
+        self.reset()
+
+    def reset(self):
+        self.asked, self.since, self.got, self.initial, self._last = self._run.now, inf, Counter(), [], {}
+
+    def confirm(self):
+        self._run.note(f"{self.name} is subscribed")
+        self.since = min(self.since, self._run.now)
+
+    def take(self, delivery, connected, once):
+        """Check a delivery, and return its message and readings. `once` is the reason why it cannot be a duplicate."""
+        run, ledger = self._run, self._ledger
         text = delivery.attributes["id"].encode() if delivery.payload is None else delivery.payload
-        message = self.messages[number_in(text)]
-        self._note(f"{name} gets #{message.number} {delivery}")
-        self.got.setdefault(name, Counter())[message.number] += 1
-        versions = [
-            attributes
-            for rights, attributes in self._versions(message)
-            if attributes and _agrees(delivery, message, rights, attributes)
-        ]
-        require(bool(versions), f"safety: {name} gets {delivery}, against the publisher's role, of {message}")
-        roles = filter(None, self.history.rights(login, max(since, message.sent)))
-        is_admitted = any(one.admits(attributes) for one in roles for attributes in versions)
-        require(is_admitted, f"safety: {name} gets #{message.number} {delivery}, which its role excludes")
-        return message
+        message = ledger.messages[number_in(text)]
+        text = f"{self.name} gets #{message.number}"
+        run.note(f"{text} {once} {delivery}")
+        run.deliveries += 1
+        ledger.seen.setdefault(message, run.now)
+        parts, agrees = (_parts_in(delivery.payload), _split_agrees) if message.readings else ([0], _agrees)
+        versions = [one for rights, one in ledger.versions(message) if one and agrees(delivery, message, rights, one)]
+        require(bool(versions), f"forgery: {text} as {delivery}, against the publisher's role")
+        roles = filter(None, run.history.rights(self._login, max(connected, message.sent), is_prompt=True))
+        is_admitted = any(all(one.admits(each[part]) for part in parts) for one in roles for each in versions)
+        require(is_admitted, f"leak: {text}, which its role excludes")
 
-    def missing(self, name, login, since):
-        """Return the numbers of the accepted messages that a durable subscriber is still owed.
+        is_new = not any(self.got[message, part] for part in parts)
+        self.got.update((message, part) for part in parts)
+        if delivery.is_initial:
+            require(message.retain, f"retained: {text}, which was not retained")
+            self.initial.append(message)
+        if message.sent > self.since:  # an earlier one may belong to the subscription before this one
+            require(is_new or not once or message.may_repeat, f"duplicate: {text} twice {once}")
+        if is_new and not self.is_group:
+            self._check_order(message, delivery.is_initial, text)
+        return message, parts
 
-        since: its role must have admitted them from then on, or from when they were sent if that is earlier.
-        """
-        got = self.got.get(name, ())
+    def _check_order(self, message, is_initial, text):
+        ledger = self._ledger
+        for newer in ledger.successors(message):
+            require((newer, 0) not in self.got, f"older: {text} after the newer value #{newer.number}")
+            if is_initial and newer.outcome != "not retained":
+                known = newer.answered if newer.outcome == "accepted" else inf
+                known = ledger.seen.get(newer, known) if "strict-retained" in self._run.features else known
+                require(known >= self.asked, f"reverted: {text} as retained, which #{newer.number} had replaced")
+        if message.stream is not None and message.sent > self.since and not is_initial:
+            last, self._last[message.stream] = self._last.get(message.stream, 0), message.number
+            require(last <= message.number, f"order: {text} after #{last}")
+            earlier = [one for one in ledger.messages[: message.number] if one.login == message.login and one.stream]
+            holes = self.missing(one for one in earlier if one.stream == message.stream or one.answered < message.sent)
+            require(not holes, f"hole: {text} without {holes}")
+
+    def may_get(self, message, part):
+        """Return whether the subscriber's role has admitted a reading all along."""
+        # A token's session that is restored or moved follows a wider role only when its user has logged in again.
+        upheavals = [moment - 1 for moment in self._run.upheavals if self._login.token_role]
+        roles = self._run.history.rights(self._login, min([message.sent, *upheavals]))
+        versions = [readings for _, readings in self._ledger.versions(message) if readings]
+        return all(one and one.admits(readings[part]) for one in roles for readings in versions)
+
+    def missing(self, messages):
+        """Return the numbers of those messages that the subscription is still owed."""
         return [
-            message.number
-            for message in self.messages
-            if message.outcome in ("accepted", "not retained")
-            and message.number not in got
-            and all(
-                rights and rights.admits(attributes)
-                for rights in self.history.rights(login, min(since, message.sent))
-                for _, attributes in self._versions(message)
-                if attributes
-            )
+            one.number
+            for one in messages
+            if one.outcome in ("accepted", "not retained") and (one.qos or self.is_lossless)
+            if one.sent > self.since or (self.wants_valid and one.retain and not one.key and one.answered < self.asked)
+            for part in range(len(one.readings) or 1)
+            if (one, part) not in self.got and self.only_part in (None, part) and self.may_get(one, part)
+            if not any(newer in self.initial for newer in self._ledger.successors(one))
         ]
 
-    def check_unwanted(self):
-        for name, got in self.got.items():
-            unwanted = [number for number in got if self.messages[number].must_not_come]
-            require(not unwanted, f"safety: {name} got the wills {unwanted} of clients that disconnected properly")
+
+def _parts_in(payload):
+    got = json.loads(payload)
+    return [one["part"] for one in (got if type(got) is list else got.get("log", [got]))]
 
 
-def _agrees(delivery, message, rights, attributes):
-    """Return whether a delivery is consistent with the message, given the publisher's role and its `attributes`."""
-    required = rights.required(message.login.user)
+def _split_agrees(delivery, message, _, readings):
+    """Return whether a delivery is the original of a split message, or some readings without values of the others."""
+    parts, got, topic = _parts_in(delivery.payload), json.loads(delivery.payload), {"topic": delivery.topic}
+    if len(parts) == 1:
+        return readings[parts[0]] == got | topic == (delivery.attributes or got | topic)
+    if delivery.payload.startswith(b'[{"id":"'):  # narrowed during a handshake; devices write a space after the colon
+        return [readings[part] for part in parts] == [one | topic for one in got]
+    is_original = tuple(got["log"]) == message.readings if type(got) is dict else delivery.payload == message.payload
+    return is_original and delivery.attributes is None and readings[0]["topic"] == delivery.topic
+
+
+def _agrees(delivery, message, rights, readings):
+    """Return whether a delivery is consistent with the message, given the publisher's role and the reading under it."""
+    required, [attributes] = rights.required(message.login.user), readings
     stated = [*(delivery.properties or ()), *(delivery.attributes or {}).items(), *_members(delivery.payload)]
     if delivery.topic != attributes["topic"] or any(required[name] != one for name, one in stated if name in required):
         return False

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from math import inf
 
+from cluster.config.listeners import MqttPayload
 from tests.sim.combined.roles import Login
 
 ROOT = "up"
 """Payloads of topics that end with this level have their readings in an object of this name."""
 OTHER = "mallory"
+PAYLOAD_RULES = [MqttPayload(f"dev/+/+/{ROOT}", ROOT)]
+PAYLOAD_RULES += [MqttPayload("dev/+/+/list", split=True), MqttPayload("dev/+/+/log", "log", split=True)]
 
 
 @dataclass(eq=False)
@@ -19,6 +23,11 @@ class Message:
 
     `attributes` are those before the role's `set`, and `payload` is None for an SDK publication. `is_honest` means that
     no attribute has conflicting values, so a role that allows the attributes must accept the message.
+
+    readings: those of a message that a payload rule splits.
+    key: a retained message replaces the earlier ones of its publisher with this key and topic.
+    stream: the messages of one stream keep their order.
+    may_repeat: the device has sent it again in a way that the broker cannot recognise.
     """
 
     number: int
@@ -27,21 +36,28 @@ class Message:
     payload: bytes | None = None
     properties: tuple = ()
     is_honest: bool = True
+    readings: tuple = ()
     retain: bool = False
+    key: str | None = None
     qos: int = 1
-    sent: float | None = None
+    stream: tuple | None = None
+    is_resent: bool = False
+    may_repeat: bool = False
+    sent: float = inf
+    answered: float = inf
     outcome: str | None = None
-    must_not_come: bool = field(default=False, repr=False)
 
     @property
     def topic(self):
         return self.attributes["topic"]
 
-    def attributes_under(self, rights):
-        """Return the attributes before `set`. A restricted program's raw payload is read like an MQTT message."""
-        if rights.is_restricted and "\0content" in self.attributes:
-            return json.loads(self.attributes["\0content"].removeprefix("1@")) | {"topic": self.topic}
-        return self.attributes
+    def readings_under(self, rights):
+        """Return the attributes of each reading after the role's `set`, or None if the role refuses any."""
+        readings = self.readings or [self.attributes]
+        if rights and rights.is_restricted and "\0content" in self.attributes:  # it is read like an MQTT message
+            readings = [json.loads(self.attributes["\0content"].removeprefix("1@"))]
+        readings = [rights and rights.applied(self.login.user, one | {"topic": self.topic}) for one in readings]
+        return readings if all(readings) else None
 
 
 def number_in(text: bytes) -> int:
@@ -93,3 +109,17 @@ def mqtt_message(rng, number, login, topic, version):
     is_honest = form in ("object", "text", "bytes", "rooted") and not properties
     topic += f"/{ROOT}" * (form in ("rooted", "outside"))
     return Message(number, login, values | {"topic": topic}, forms[form].encode("latin-1"), properties, is_honest)
+
+
+def split_message(rng, number, login, topic):
+    owners = rng.choice([[login.user]] * 6 + [[None], [login.user, OTHER]])
+    kinds, districts = rng.choice([["air"]] * 5 + [["air", "noise"]]), rng.choice(([3], [5], [3, 5], [3, 5]))
+    readings = [
+        {"id": f"m{number}m", "part": part, "kind": rng.choice(kinds), "district": rng.choice(districts)}
+        | ({"owner": owner} if (owner := rng.choice(owners)) else {})
+        for part in range(rng.randint(2, 4))
+    ]
+    form = rng.choice(("list", "log"))
+    payload = json.dumps(readings if form == "list" else {"log": readings}).encode()
+    attributes, is_honest = readings[-1] | {"topic": f"{topic}/{form}"}, OTHER not in owners
+    return Message(number, login, attributes, payload, is_honest=is_honest, readings=tuple(readings))

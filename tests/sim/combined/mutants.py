@@ -1,133 +1,163 @@
-"""Faults in the product that the simulation must find. Each replaces a method for as long as `applied` lasts."""
+"""Faults in the product that the simulation must find. `test_combined.py` lists features that expose each quickly."""
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from pkgutil import resolve_name
 from unittest.mock import patch
 
-from cluster.client.core.positions import Positions
+import numpy as np
+from msgspec.structs import replace
+
+from cluster import messages
 from cluster.connection_point.delivery.queue.chunk import joined
-from cluster.connection_point.delivery.split_messages import SplitMessages
-from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.mqtt.connection import MqttConnection
-from cluster.mqtt.publishing import MqttPublishing
-from cluster.users.gate import Gate
-from cluster.users.permission import Permission
-from cluster.users.publishing_rights import PublishingRights
+from cluster.connection_point.durable import NotifyBatch
+from cluster.connection_point.journal import RemoveFold, RemoveValid
+from cluster.language.normal import OneOf
+from cluster.wire.frames import LeaseRenewed
 from cluster.wire.split import is_split, publications_of
 
 
-def will_reserves_credit():
-    """A will takes one place of the window, so a window of 1 is closed and is never renewed."""
-    original = MqttPublishing.allow
-
-    def allow(self, upto, window, window_bytes):
-        original(self, upto, window - (self._will is not None), window_bytes)
-
-    return patch.object(MqttPublishing, "allow", allow)
+def changed(target, change):
+    """Return a mutant that replaces an object by `change(object)`. A leading dot stands for the connection point."""
+    target = f"cluster.{'connection_point' * target.startswith('.')}{target}"
+    return lambda: patch(target, change(resolve_name(target)))
 
 
-def payload_not_bound():
-    """`set` is written into the attributes alone."""
-    return patch.object(PublishingRights, "_with_set", lambda self, content, *_: content)
+def around(target, function):
+    """`function` gets the original function and its arguments."""
+    return changed(target, lambda old: lambda *given, **named: function(old, *given, **named))
 
 
-def filter_sees_attributes_only():
-    """The role's filter is not evaluated for a payload's other values."""
-    return patch.object(PublishingRights, "_check_readings", lambda *_: None)
+def before(target, action):
+    return around(target, lambda old, *given: (action(*given), old(*given))[1])
 
 
-def sdk_brings_payload():
-    """A restricted program may write the attribute that carries an MQTT payload."""
-    original = PublishingRights.published
-
-    def published(self, publication, payloads, *, is_mqtt):
-        if is_mqtt or b"\0content" not in publication:
-            return original(self, publication, payloads, is_mqtt=is_mqtt)
-        return original(self, publication.replace(b"\0content", b"?content"), payloads, is_mqtt=False).replace(
-            b"?content", b"\0content"
-        )
-
-    return patch.object(PublishingRights, "published", published)
+def after(target, action):
+    return around(target, lambda old, *given: (old(*given), action(*given))[0])
 
 
-def any_key():
-    """The replacing key is the client's, whatever the role says about topics."""
-    return patch.object(Permission, "replacing_key", lambda self, key, is_mqtt: key)
+def returns(target, value=None):
+    return around(target, lambda *_, **__: value)
 
 
-def deadline_runs_while_paused():
-    """An incomplete packet times out although the broker does not read the socket."""
-    original = MqttConnection.tick
-    return patch.object(MqttConnection, "tick", lambda self, now_ms, is_read: original(self, now_ms))
+def passes(*kinds):
+    return changed(".state.output_gate.PASSES", lambda old: old | set(kinds))
 
 
-def stale_acknowledgement():
-    """A resumed session is sent the acknowledgement of its last connection."""
-    original = PublicationIntake.end
-
-    def end(self, session):
-        acknowledged = session.publications.acknowledged
-        original(self, session)
-        session.publications.acknowledged = acknowledged
-
-    return patch.object(PublicationIntake, "end", end)
+def _sdk_brings_payload(old, self, publication, payloads, *, is_mqtt):
+    hidden = publication if is_mqtt else publication.replace(b"\0content", b"?content")
+    result = old(self, hidden, payloads, is_mqtt=is_mqtt)
+    return result if hidden == publication else result.replace(b"?content", b"\0content")
 
 
-def arrival_counts_as_seen():
-    """A notification counts as delivered when it reaches the SDK, even if the program never reads it."""
-    original = Positions.arrived
-
-    def arrived(self, position):
-        is_new = original(self, position)
-        self.hand(position)
-        return is_new
-
-    return patch.object(Positions, "arrived", arrived)
+def _stale_acknowledgement(old, self, session):
+    acknowledged = session.publications.acknowledged
+    old(self, session)
+    session.publications.acknowledged = acknowledged
 
 
-def one_role_per_subject():
-    """All tokens of one subject get the role of the first."""
-    original = Gate.permission
-
-    def permission(self, user, guest=None, client=""):
-        first = guest and self.__dict__.setdefault("first_logins", {}).setdefault(user, guest)
-        return original(self, user, first, client)
-
-    return patch.object(Gate, "permission", permission)
+def _first_role(old, self, user, guest=None, client=""):
+    return old(self, user, guest and vars(self).setdefault("first_logins", {}).setdefault(user, guest), client)
 
 
-def original_for_last_reading():
-    """A user who may receive the last reading of a split message gets the original."""
-    original = Permission.admits
-
-    def admits(self, payload):
-        return original(self, publications_of(payload, 1 << 16)[-1] if is_split(payload) else payload)
-
-    return patch.object(Permission, "admits", admits)
+def _sleep_until_answered(self, slot):
+    self._own.removed(slot)
+    for source in self._own.by_id.values():
+        if not any(source.answers.values()):
+            self._own._send(source, b"")
 
 
-def original_for_each_reading():
-    """A subscriber gets the original once for each reading that matches."""
-    original = SplitMessages.restored
+def _without_gate(old, self, *given, **named):
+    with patch.object(self._journal, "gated", {}):
+        return old(self, *given, **named)
 
-    def restored(self, session, chunk, repeated):
-        return joined([original(self, session, one, repeated) for one in chunk.rows()])
 
-    return patch.object(SplitMessages, "restored", restored)
-
+RIGHTS, PERMISSION = "users.publishing_rights.PublishingRights", "users.permission.Permission"
+PROGRESS, DIVISIONS = ".durable.delivery_progress.DeliveryProgress", ".rules.conditions.divisions.Divisions"
+SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
 
 MUTANTS = {
-    one.__name__.replace("_", "-"): one
-    for one in (
-        *(will_reserves_credit, payload_not_bound, filter_sees_attributes_only),
-        *(sdk_brings_payload, any_key, deadline_runs_while_paused),
-        *(stale_acknowledgement, arrival_counts_as_seen, one_role_per_subject),
-        *(original_for_last_reading, original_for_each_reading),
-    )
+    # Effects before their write, and duties that end too early
+    "no-gate": returns(".journal.Journal.close_gate"),
+    "matchers-change-early": around(".subscribing.changes.Changes.create", _without_gate),
+    "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake.deliver", _without_gate),
+    "end-reported-early": passes(messages.DurableEnded),
+    "users-in-force-early": passes(messages.UsersInForce),
+    "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveFold}),
+    "gate-holds-everything": changed(".state.output_gate.PASSES", lambda old: old - {messages.Publications}),
+    "will-deleted-early": before(
+        ".mqtt.mqtt_sessions.MqttSessions._publish",
+        lambda self, about, _: self._journal.write(RemoveValid(*about[:2], -about[2])),
+    ),
+    "older-values-follow": returns(".valid.in_flight.RecentValues.add", {}),
+    "qos0-redelivered": changed("mqtt.delivering.REDELIVERED", lambda _: 0),
+    # Durable sessions
+    "queue-out-of-order": before(f"{PROGRESS}.take", lambda self, *_: len(self.ready) > 1 and self.ready.rotate(1)),
+    "no-redelivered-flag": around(f"{PROGRESS}._batch", lambda _, __, rows: NotifyBatch(rows, [False] * len(rows))),
+    "sent-up-to-the-gap": changed(".durable.state.SavedState.sent", lambda _: property(lambda self: self.upto)),
+    "promised-before-stored": returns(".delivery.run_tokens.RunTokens.hold_until_stored"),
+    "sequences-not-restored": around(
+        ".durable.durable_sessions.DurableSessions.restore", lambda old, self, found: old(self, found._replace(took=[]))
+    ),
+    "taken-by-both-homes": around(".durable.DurableSession.take_over", lambda old, *given: old(*given[:-1], [])),
+    "marks-end-early": returns(".durable.marks.SessionMarks.over", value=True),
+    "arrival-counts-as-seen": after("client.core.positions.Positions.arrived", lambda self, at: self.hand(at)),
+    "stale-acknowledgement": around(".publishing.publication_intake.PublicationIntake.end", _stale_acknowledgement),
+    # MQTT
+    "repeated-publish-is-new": returns("mqtt.receipts.Receipts.find"),
+    "exchanges-not-resumed": returns(f"{EXCHANGES}.resume"),
+    "exchange-before-stored": around(
+        f"{EXCHANGES}._write_in_order", lambda _, self, data: self._link.to_client.append(data)
+    ),
+    "group-deduplicates-like-others": around(
+        ".delivery.shared_groups.GroupDeliveries.deduplicate",
+        lambda _, self, session, chunk, came_before: chunk.select(np.flatnonzero(~np.array(came_before))),
+    ),
+    "will-reserves-credit": around(
+        "mqtt.publishing.MqttPublishing.allow",
+        lambda old, self, upto, window, size: old(self, upto, window - (self._will is not None), size),
+    ),
+    "deadline-runs-while-paused": around(
+        "mqtt.connection.MqttConnection.tick", lambda old, self, now_ms, is_read: old(self, now_ms)
+    ),
+    # Roles and split messages
+    "payload-not-bound": around(f"{RIGHTS}._with_set", lambda _, self, content, *__: content),
+    "filter-sees-attributes-only": returns(f"{RIGHTS}._check_readings"),
+    "sdk-brings-payload": around(f"{RIGHTS}.published", _sdk_brings_payload),
+    "any-key": around(f"{PERMISSION}.replacing_key", lambda _, self, key, is_mqtt: key),
+    "one-role-per-subject": around("users.gate.Gate.permission", _first_role),
+    "original-for-last-reading": around(
+        f"{PERMISSION}.admits",
+        lambda old, self, payload: old(self, publications_of(payload, 1 << 16)[-1] if is_split(payload) else payload),
+    ),
+    "original-for-each-reading": around(
+        ".delivery.split_messages.SplitMessages.restored",
+        lambda old, self, session, chunk, repeated: joined([old(self, session, one, repeated) for one in chunk.rows()]),
+    ),
+    # Divided conditions
+    "no-barrier": after(f"{DIVISIONS}.received", lambda self, _: (self.view_change(), self.flushed())),
+    "no-watermarks": before(f"{DIVISIONS}._save", lambda _, division: division.cut.marks.clear()),
+    "giver-goes-on": after("folding.fold.Fold.divide", lambda self, *_: setattr(self, "buckets", None)),
+    "cut-not-stored": returns(f"{DIVISIONS}._save"),
+    "narrows-early": around(".subscribing.changes.Changes.update_member", _without_gate),
+    # Sources
+    "missing-answer-is-no": before(
+        f"{SOURCES}._update",
+        lambda self, one: not one.is_known and b"" in one.answers.values() and self._send(one, b""),
+    ),
+    "narrower-before-wider": before(
+        f"{SOURCES}._narrow", lambda self, one, wanted: wanted != one.sent and self._send(one, wanted)
+    ),
+    "lease-from-receipt": before(
+        "client.core.sources.Sources.received",
+        lambda self, frame: isinstance(frame, LeaseRenewed) and setattr(self, "_renewing_s", self.clock()),
+    ),
+    "crashed-answer-forgotten": after(".interest.tracker.InterestTracker._restarted", _sleep_until_answered),
+    "narrow-box-of-not": around(
+        "interest.boxes._range", lambda old, atom: old(replace(atom, negated=False) if type(atom) is OneOf else atom)
+    ),
+    "unannounced-attribute-passes": returns("interest.announcement.Announcement.misfit", ""),
+    "awake-without-confirmation": returns(".interest.awake.Awake._has_heard", value=True),
+    "lost-source-forgotten": returns(".interest.awake.Awake.lose"),
+    "passive-wakes": returns(".interest.wishes.wakes", value=True),
 }
-
-
-def applied(name):
-    """Return a context in which the product has the named fault; None leaves it whole."""
-    return nullcontext() if name is None else MUTANTS[name]()

@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+import random
+from collections import defaultdict, deque
 
-from cluster.messages import (
-    CONNECTION_POINT,
-    COORDINATOR_PEER,
-    ClientBytes,
-    ClientClosed,
-    ClientConnected,
-    PauseClient,
-    Peer,
-    ResumeClient,
-    Tick,
-)
+import msgspec
+
+from cluster import messages as m
+from cluster.client import Client
+from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, DISK_FULL, Peer
 from tests.sim.references import CheckedAssembly
 from tests.support.conversation import SimulatedLoop
 from tests.support.users.tokens import NOW_S
@@ -35,7 +30,10 @@ class Socket(asyncio.Transport):
     """A client's connection. Bytes arrive in order, late and in pieces; None in a queue is the close of that side.
 
     was_lost: it broke, or the broker closed it, before the client's own close was read.
+    latency_s: the delay towards the client. If it is None, the client gets nothing more, not even the close.
     """
+
+    name, latency_s, arrival = "", 0, 0
 
     def __init__(self, network, peer, number, protocol):
         super().__init__()
@@ -84,7 +82,7 @@ class Socket(asyncio.Transport):
         self._up.clear()
         self._down.clear()
         if self._network.sockets.pop(self.number, None) is not None:
-            self._network.feed(self.peer, ClientClosed(self.number))
+            self._network.feed(self.peer, m.ClientClosed(self.number))
 
     def wake(self):
         if not self._is_due:
@@ -113,7 +111,7 @@ class Socket(asyncio.Transport):
         size = min(READ_BYTES, network.rng.randint(1, len(data)) if network.rng.random() < 0.2 else len(data))
         if data[size:]:
             self._up.appendleft(data[size:])
-        network.feed(self.peer, ClientBytes(self.number, data[:size], network.time_us()))
+        network.feed(self.peer, m.ClientBytes(self.number, data[:size], network.time_us()))
         if self._up:
             self.wake()
 
@@ -124,6 +122,14 @@ class Network:
     def __init__(self, config, rng, kind=CheckedAssembly):
         self.rng, self.loop = rng, asyncio.get_running_loop()
         self.sockets, self._count, self._is_due = {}, 0, False
+        self.stalled = defaultdict(float)
+        """Until when a lane (sender, receiver) or the disk of a slice stands still."""
+        self.full, self._waiting = defaultdict(float), {}
+        """Until when a slice's disk is full, and the incarnation that has been notified of it."""
+        self.lossy = defaultdict(float)
+        """Until when relayed messages are lost and must be retransmitted, by the slots of sender and receiver."""
+        self.on_store = []
+        """Callbacks with a slice and the writes that it has just requested."""
         self.assembly = kind(config, self._output, self.time_us)
         self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
         self._tick()
@@ -131,7 +137,7 @@ class Network:
     def time_us(self):
         return int(self.loop.time_of_day() * 1e6)
 
-    def open(self, protocol, speaks="", address=None):
+    def open(self, protocol, speaks="", address=None, name=""):
         """Connect to the connection point with this address, or to any. Raises ConnectionRefusedError."""
         serving = sorted(self.assembly.serving)
         if address is not None:
@@ -140,9 +146,37 @@ class Network:
             raise ConnectionRefusedError
         self._count += 1
         socket = self.sockets[self._count] = Socket(self, self.rng.choice(serving), self._count, protocol)
-        self.feed(socket.peer, ClientConnected(socket.number, "127.0.0.1", "", speaks))
+        self.feed(socket.peer, m.ClientConnected(socket.number, "127.0.0.1", "", speaks))
+        socket.name = name
         protocol.connection_made(socket)
         return socket
+
+    def client(self, client_id, **options):
+        """Return an SDK client that is not connected yet."""
+
+        def connector(address=None):
+            async def connect(factory):
+                return self.open(factory(), address=address, name=client_id)
+
+            return connect
+
+        rng = random.Random(self.rng.random())
+        options |= {"instance": rng.getrandbits(63), "rng": rng, "backoff_s": (0.05, 0.2), "connect_timeout_s": 600}
+        return Client([connector()], resolve=connector, client_id=client_id, **options)
+
+    def request(self, kind, **arguments):
+        self.wake()
+        return self.assembly.request(m.OperatorRequest(kind, msgspec.json.encode(arguments)))
+
+    def parts(self):
+        return {peer: self.assembly.roles[peer].machine.parts for peer in self.assembly.connection_points()}
+
+    def stall(self, lane_or_disk, seconds):
+        self.stalled[lane_or_disk] = max(self.stalled[lane_or_disk], self.loop.time() + seconds)
+        self.loop.call_later(seconds, self.wake)
+
+    def is_moving(self):
+        return max([0, *self.stalled.values(), *self.full.values(), *self.lossy.values()]) <= self.loop.time()
 
     def feed(self, peer, event):
         self.assembly.feed(peer, event)
@@ -161,18 +195,40 @@ class Network:
     def _cut_all(self, peer):
         for socket in [one for one in self.sockets.values() if one.peer == peer]:
             del self.sockets[socket.number]
-            socket.cut()
+            if socket.latency_s is not None:
+                socket.cut()
 
     def _output(self, peer, number, data):
-        if number in self.sockets:
-            self.sockets[number].arrive(data)
+        socket = self.sockets.get(number)
+        if socket is None or socket.latency_s is None:
+            return
+        if socket.latency_s or socket.arrival >= self.loop.time():
+            socket.arrival = max(self.loop.time() + socket.latency_s, socket.arrival + 1e-6)
+            self.loop.call_at(socket.arrival, socket.arrive, data)
+        else:
+            socket.arrive(data)
 
     def _instruct(self, peer, instructions):
         for one in instructions:
-            if type(one) in (PauseClient, ResumeClient) and one.connection in self.sockets:
-                self.sockets[one.connection].is_paused = type(one) is PauseClient
+            if type(one) in (m.PauseClient, m.ResumeClient) and one.connection in self.sockets:
+                self.sockets[one.connection].is_paused = type(one) is m.PauseClient
                 self.sockets[one.connection].wake()
-        return instructions
+            elif type(one) is m.Store:
+                for callback in self.on_store:
+                    callback(peer, one.writes)
+            relay = one.message if type(one) is m.Send else None
+            if type(relay) is not m.Relay or self.lossy[relay.sender, relay.receiver] <= self.loop.time():
+                yield one
+
+    def _sync(self, peer):
+        if (full_s := self.full[peer] - self.loop.time()) > 0:
+            self._waiting[peer] = self.assembly.incarnations[peer]
+            self.feed(peer, m.WritesWait(DISK_FULL))
+            self.stall(peer, min(full_s, 0.5))
+            return
+        if self._waiting.pop(peer, None) == self.assembly.incarnations[peer]:
+            self.feed(peer, m.WritesWait(""))
+        self.assembly.sync(peer, self.rng.choice((1, None)))
 
     def wake(self, delay_s=0.0005):
         if not self._is_due:
@@ -182,19 +238,20 @@ class Network:
     def _pump(self):
         """Deliver until nothing is left, or stop early, so that clients and faults meet messages in flight."""
         self._is_due = False
-        assembly, rng = self.assembly, self.rng
+        assembly, rng, now = self.assembly, self.rng, self.loop.time()
         while rng.random() > 0.02:
-            if assembly.lanes and rng.random() < 0.9:
-                assembly.deliver(*rng.choice(list(assembly.lanes)))
+            moving = [lane for lane in assembly.lanes if self.stalled[lane] <= now]
+            if moving and rng.random() < 0.9:
+                assembly.deliver(*rng.choice(moving))
             elif assembly.touched:
                 assembly.drain(rng.choice(sorted(assembly.touched)))
-            elif unsynced := assembly.unsynced():
-                assembly.sync(rng.choice(unsynced), 1)
-            elif not assembly.lanes:
+            elif unsynced := [peer for peer in assembly.unsynced() if self.stalled[peer] <= now]:
+                self._sync(rng.choice(unsynced))
+            elif not moving:
                 return
         self.wake(0.01)
 
     def _tick(self):
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
-            self.feed(peer, Tick(int(self.loop.time() * 1000)))
+            self.feed(peer, m.Tick(int(self.loop.time() * 1000)))
         self.loop.call_later(TICK_S, self._tick)

@@ -32,7 +32,8 @@ class Rights:
         tests = ['topic starts_with "dev/{user}/"'] * self.own_topics
         tests += [_text(self.requires)] if self.requires else []
         receive = _text(self.receives) if self.receives else "all"
-        return Role(values, " and ".join(tests) or "all", receive, Limits(publications_per_s=self.per_s))
+        limits = Limits(publications_per_s=self.per_s)
+        return Role(values, " and ".join(tests) or "all", receive, limits, define="all", past="all", interest="filter")
 
     @property
     def is_restricted(self):
@@ -80,25 +81,30 @@ class Login:
     token_role: str | None = None
 
 
+BOSS = Login("boss")
+
+
 @dataclass
 class Edition:
     """One version of the users file. It may apply from time `asked` until the next version is in force."""
 
     roles: dict[str, Rights]
     users: dict[str, str]
-    disabled: frozenset[str] = frozenset()
+    disabled: str = ""
+    removed: str = ""
     asked: float = -inf
     replaced: float = field(default=inf, init=False)
 
     def document(self):
-        users = {name: User(role, _SECRETS, disabled=name in self.disabled) for name, role in self.users.items()}
+        users = {name: User(role, _SECRETS, disabled=name == self.disabled) for name, role in self.users.items()}
+        users.pop(self.removed, None)
         return UsersDocument({name: one.role() for name, one in self.roles.items()}, users, _TOKENS)
 
     def role_of(self, login):
         return login.token_role or self.users[login.user]
 
     def rights(self, login):
-        return None if login.user in self.disabled else self.roles[self.role_of(login)]
+        return None if login.user in (self.disabled, self.removed) else self.roles[self.role_of(login)]
 
     def with_rights(self, login, rights):
         return replace(self, roles=self.roles | {self.role_of(login): rights})
@@ -107,6 +113,16 @@ class Edition:
 class History(list):
     """The versions of the users file in a run, oldest first."""
 
-    def rights(self, login, since):
-        """Return all rights that a client may have had from then until now; None stands for a disabled user."""
-        return [edition.rights(login) for edition in self if edition.replaced >= since]
+    def rights(self, login, since, *, is_prompt=False):
+        """Return all rights that a client may have had from then until now; None stands for a disabled user.
+
+        is_prompt: a new version applies within half a second, even if a disk keeps it from being reported in force.
+        """
+        ends = [one.asked + 0.5 if is_prompt else inf for one in self[1:]]
+        return [
+            one.rights(login) for one, end in zip(self, [*ends, inf], strict=True) if min(one.replaced, end) >= since
+        ]
+
+    def is_constant(self, login):
+        """Return whether at most the rate limit of a client's role has changed."""
+        return len({replace(one, per_s=None) for one in self.rights(login, 0) if one}) == 1

@@ -1,4 +1,4 @@
-"""A seeded simulation of a cluster and standard-compliant MQTT clients, with fault injection."""
+"""A simulated cluster and standard-compliant MQTT clients, for scripted tests."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections import deque
 import msgspec
 
 from cluster.config import Config, Layers, MqttSettings
-from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientClosed, ClientConnected, OperatorRequest, Tick
+from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, OperatorRequest, Tick
 from cluster.mqtt import packets
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.reader import PacketReader
@@ -162,13 +162,6 @@ class MqttWorld:
             assert self.now_ms < deadline_ms, "what is owed does not come"
             if faults and self.rng.random() < 0.005:
                 faults.popleft()()
-
-    def cut(self):
-        """Break a client's connection; the broker may not notice."""
-        client = self.rng.choice(self.clients)
-        if client.socket and self.rng.random() < 0.7:
-            self.assembly.feed(client.socket[0], ClientClosed(client.socket[1]))
-        client.lose()
 
     def crash(self, peer=None):
         """Kill a slice, most often a connection point."""

@@ -1,4 +1,4 @@
-"""Conditions that are divided by key. `tests/sim/divided/` compares them with undivided ones under faults."""
+"""Conditions that are divided by key. `tests/sim/combined/` compares them with undivided ones under faults."""
 
 from __future__ import annotations
 

@@ -1,20 +1,26 @@
-"""Sensors that obey their interest, subscribers that come and go, and an MQTT device that follows its wanted flag."""
+"""The workload of sources that sleep: sensors, subscribers that come and go, and a device that follows its wanted flag.
+
+After `awake()` has returned, no source withholds a reading that the subscription matches, and those readings arrive.
+At rest, a source is wanted exactly if a reading of it matches a subscription. The oracle evaluates the filters on a
+grid of readings, and shares no code with the overlap test.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import random
 from dataclasses import dataclass, field
-from itertools import product
+from itertools import count, product
 
-from cluster.client import Client
+from cluster.client import source
+from cluster.connection_point.interest import own_sources
 from cluster.errors import RejectedError
 from cluster.language import Filter, parse
 from cluster.mqtt import packets
 from tests.sim.client import require
 from tests.sim.combined.devices import MqttClient
-from tests.sim.combined.roles import Login
+from tests.sim.combined.roles import BOSS
 
+STAY_S = 4
 ABSENT = object()
 HALVES = [half / 2 for half in range(17)]
 OTHERS = {"b": (ABSENT, 1, 5), "c": (ABSENT, 1)}
@@ -26,23 +32,44 @@ FILTERS = (
 )
 
 
-def connect(run, name, **options):
-    def connector(address=None):
-        async def open_socket(factory):
-            return run.network.open(factory(), address=address, name=name)
+class Sources:
+    def __init__(self, run):
+        self.run, self.wishes, self.ids = run, [], count()
+        self._sources = [*(Sensor(self, station) for station in range(3)), Device(self)]
+        self.faults = {"slow-sensor": self._slow, "silent-sensor": self._silence}
+        run.patch(source, "_clock", run.network.loop.time)
+        run.patch(own_sources, "NARROW_MS", run.rng.choice((0, 0, own_sources.NARROW_MS)))
 
-        return open_socket
+    async def start(self):
+        for one in (*self._sources, Subscriber(self, "durable"), Subscriber(self, "plain")):
+            self.run.spawn(one.act())
+        await asyncio.sleep(1.5)
 
-    return Client(
-        [connector()],
-        resolve=connector,
-        client_id=name,
-        instance=run.rng.getrandbits(63),
-        rng=random.Random(run.rng.random()),
-        backoff_s=(0.05, 0.5),
-        connect_timeout_s=600,
-        **options,
-    )
+    async def finish(self):
+        await asyncio.sleep(STAY_S + 1)  # until the subscribers have stopped coming and going
+        await self.run.settled(self._unsettled)
+
+    def is_wanted(self, reading):
+        return any(wish.wakes and wish.filter.matches(reading) for wish in self.wishes)
+
+    def _unsettled(self):
+        mistakes = [f"{one.name}: {mistake}" for one in self._sources if (mistake := one.mistake())]
+        mistakes += [f"{wish.name} waits for sources" for wish in self.wishes if wish.wakes and not wish.is_awake]
+        return mistakes + [f"{wish.name} misses {wish.owed - wish.got}" for wish in self.wishes if wish.owed - wish.got]
+
+    async def _slow(self):
+        if (socket := self.run.socket("sensor")) and socket.latency_s == 0:
+            socket.latency_s = self.run.rng.choice((0.5, 2.5))
+            await asyncio.sleep(6)
+            socket.latency_s = socket.latency_s and 0
+
+    async def _silence(self):
+        """The client gets nothing more, and the broker may end the connection without the client noticing."""
+        if socket := self.run.socket("sensor"):
+            socket.latency_s = None
+            if self.run.rng.random() < 0.5:
+                socket._release()
+            await asyncio.sleep(2)
 
 
 def grid(choices):
@@ -65,10 +92,12 @@ class Wish:
 
 
 class Sensor:
-    def __init__(self, run, station):
+    def __init__(self, world, station):
+        self._world, run = world, world.run
         self.run, self.station, self.name, rng = run, station, f"sensor-{station}", run.rng
         self._options = {"others": rng.random() < 0.2, "detail": rng.random() < 0.4, "lease": rng.choice((1, 2, 10))}
         self._has_b = rng.random() < 0.3
+        self._topic = rng.choice(("sensor", "mqtt/1"))  # so that the other workloads do not want it
         self._range = self.source = None
 
     def _draw_range(self):
@@ -78,19 +107,17 @@ class Sensor:
         return self._range
 
     def readings(self):
-        choices = {
-            "station": [self.station],
-            "a": [ABSENT, *(a for a in HALVES if self._range[0] <= a <= self._range[1])],
-        }
+        values = [ABSENT, *(a for a in HALVES if self._range[0] <= a <= self._range[1])]
+        choices = {"station": [self.station], "topic": [self._topic], "a": values}
         if self._options["others"]:
-            return grid(choices | OTHERS | {"topic": (ABSENT, "mqtt/1")})
+            return grid(choices | OTHERS)
         return grid(choices | ({"b": OTHERS["b"]} if self._has_b else {}))
 
     async def act(self):
         run, rng = self.run, self.run.rng
-        await asyncio.sleep(rng.random() * 3)
-        async with connect(run, self.name) as client, asyncio.TaskGroup() as group:
-            fixed = {"station": self.station, "id": int} | ({"b": (1, 5)} if self._has_b else {})
+        await asyncio.sleep(rng.random())
+        async with run.client(self.name) as client, asyncio.TaskGroup() as group:
+            fixed = {"station": self.station, "topic": self._topic, "id": int} | ({"b": (1, 5)} if self._has_b else {})
             self.source = await client.advertise(fixed, a=self._draw_range(), **self._options)
             while run.is_active:
                 if rng.random() < 0.02:
@@ -105,8 +132,8 @@ class Sensor:
     async def _measure(self):
         run, reading = self.run, self.run.rng.choice(self.readings())
         is_unannounced = not self._options["others"] and run.rng.random() < 0.1
-        reading |= {"id": next(run.ids)} | ({"c": 1} if is_unannounced else {})
-        matching = [wish for wish in run.wishes if wish.is_awake and wish.filter.matches(reading)]
+        reading |= {"id": next(self._world.ids)} | ({"c": 1} if is_unannounced else {})
+        matching = [wish for wish in self._world.wishes if wish.is_awake and wish.filter.matches(reading)]
         gaps = [wish.gaps for wish in matching]
         try:
             sequence = await self.source.publish(reading)
@@ -114,7 +141,7 @@ class Sensor:
             require(is_unannounced, f"liveness: {self.name} cannot publish {reading}")
             return
         names = [f"{wish.name} ({wish.filter})" for wish in matching]
-        require(sequence is not None or not matching, f"safety: {self.name} withholds {reading} from {names}")
+        require(sequence is not None or not matching, f"withheld: {self.name} withholds {reading} from {names}")
         for wish, before in zip(matching, gaps, strict=True):
             if wish.gaps == before:
                 wish.owed.add(reading["id"])
@@ -123,7 +150,7 @@ class Sensor:
         """Return how the source's interest differs from the oracle's, or "" if it does not."""
         if self.source is None or not (interest := self.source.interest).known:
             return "no answer"
-        wanted = list(map(self.run.is_wanted, readings := self.readings()))
+        wanted = list(map(self._world.is_wanted, readings := self.readings()))
         if not self._options["detail"]:
             return "" if interest.wanted == any(wanted) else f"wanted is {interest.wanted}"
         sent = [interest.wanted and (interest.filter is None or interest.filter.matches(one)) for one in readings]
@@ -131,10 +158,9 @@ class Sensor:
 
 
 class Subscriber:
-    def __init__(self, run, name, *, is_durable):
-        self.run, self.name, self._is_durable = run, name, is_durable
-        self._wishes = []
-        self._stays_s = run.rng.choice(((0.5, 3), (1, 4, 15), (15,)))
+    def __init__(self, world, name):
+        self._world, self.run, self.name, self._is_durable, self._wishes = world, world.run, name, name == "durable", []
+        self._stays_s = self.run.rng.choice(((0.5, 1.5), (1, STAY_S), (STAY_S,)))
 
     def _lost(self, reason, reconnect):
         self.run.note(f"{self.name} has lost its connection: {reason}")
@@ -142,17 +168,17 @@ class Subscriber:
             wish.is_awake, wish.gaps, wish.owed = False, wish.gaps + 1, set()
 
     async def act(self):
-        async with connect(self.run, self.name, durable=self._is_durable) as client:
+        async with self.run.client(self.name, durable=self._is_durable) as client:
             client._notices.lost = self._lost
             await asyncio.gather(*(self._come_and_go(client) for _ in range(self.run.rng.randint(1, 2))))
 
     async def _come_and_go(self, client):
         run, rng = self.run, self.run.rng
         while run.is_active:
-            await asyncio.sleep(rng.random() * 3)
+            await asyncio.sleep(rng.random())
             wish = Wish(self.name, parse(rng.choice(FILTERS)), wakes=rng.random() < 0.85)
             run.note(f"{self.name} subscribes to {wish.filter}, wakes: {wish.wakes}")
-            run.wishes.append(wish)
+            self._world.wishes.append(wish)
             self._wishes.append(wish)
             async with (
                 await client.subscribe(wish.filter, wakes=wish.wakes) as subscription,
@@ -163,7 +189,7 @@ class Subscriber:
                 if not run.is_active and rng.random() < 0.6:
                     await asyncio.Future()
                 run.note(f"{self.name} unsubscribes from {wish.filter}")
-                run.wishes.remove(wish)
+                self._world.wishes.remove(wish)
                 for task in tasks:
                     task.cancel()
         await asyncio.Future()
@@ -186,9 +212,9 @@ class Subscriber:
 class Device(MqttClient):
     """Subscribes to its wanted flag once per session, and relies on a resumed session to keep it."""
 
-    def __init__(self, run):
-        super().__init__(run, "device", Login("device"), is_persistent=run.rng.random() < 0.6)
-        self._flag, self._is_subscribed = None, False
+    def __init__(self, world):
+        super().__init__(world.run, "device", BOSS, is_persistent=world.run.rng.random() < 0.6)
+        self._world, self._flag, self._is_subscribed = world, None, False
 
     async def act(self):
         while True:
@@ -206,5 +232,5 @@ class Device(MqttClient):
 
     def mistake(self):
         readings = grid({"topic": ["mqtt/1"], "station": (0, 1, 2), "a": [ABSENT, *HALVES]} | OTHERS)
-        wanted = b"1" if any(map(self.run.is_wanted, readings)) else b"0"
+        wanted = b"1" if any(map(self._world.is_wanted, readings)) else b"0"
         return "" if self._flag == wanted else f"its flag is {self._flag}"

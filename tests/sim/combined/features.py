@@ -1,0 +1,87 @@
+"""What a seed can turn on, each with its chance.
+
+A seed leaves most features out, because one can mask another: a second durable subscriber on a stalled disk withholds
+the acknowledgements that would show a hole in the first.
+"""
+
+from __future__ import annotations
+
+import click
+
+FEATURES = {
+    # Workloads. A seed without the other two has traffic.
+    "traffic": 0.5,
+    "conditions": 0.06,
+    "sources": 0.06,
+    # The traffic's clients and messages
+    "sdk-publisher": 0.5,
+    "devices": 0.5,
+    "sdk-session": 0.4,
+    "mqtt-session": 0.5,
+    "clean-session": 0.15,
+    "group": 0.12,
+    "qos0": 0.4,
+    "qos1": 0.5,
+    "qos2": 0.5,
+    "wills": 0.5,
+    "retained": 0.4,
+    "split": 0.15,
+    "users": 0.4,
+    "tokens": 0.5,
+    "rates": 0.4,
+    "flood": 0.03,
+    # Ways to end or change a session
+    "away": 0.4,
+    "expiry": 0.3,
+    "unsubscribe": 0.3,
+    "clean-start": 0.3,
+    "set-aside": 0.3,
+    "handshakes": 0.2,
+    "publisher-role": 0.4,
+    "subscriber-role": 0.7,
+    "disable": 0.2,
+    "remove-user": 0.2,
+    "late-reader": 0.5,
+    # The cluster
+    "wide": 0.25,
+    "one-process": 0.1,
+    "shared-port": 0.2,
+    "output": 0.1,
+    "references": 0.2,
+    "slow-disks": 0.2,
+    # Faults
+    "aim": 0.6,
+    "crash": 0.4,
+    "coordinator": 0.2,
+    "cut": 0.4,
+    "scale": 0.25,
+    "move": 0.25,
+    "ageing": 0.03,
+    "stalled-disk": 0.2,
+    "full-disk": 0.25,
+    "stalled-lane": 0.2,
+    "lost-relays": 0.1,
+    "failed-giver": 0.3,
+    "slow-sensor": 0.4,
+    "silent-sensor": 0.4,
+    # A check that the product fails by design: a crash may undo a retained value that was seen but not acknowledged.
+    "strict-retained": 0,
+}
+
+
+def draw(rng, forced):
+    """Return a seed's features. With `forced`, `a,b` replaces them, and `+a,-b` adds and removes some."""
+    features = {name for name, chance in FEATURES.items() if rng.random() < chance}
+    words = [word for word in forced.split(",") if word]
+    if unknown := [word for word in words if word.lstrip("+-") not in FEATURES]:
+        raise click.UsageError(f"unknown features: {unknown}")
+    features = {word for word in words if word in FEATURES} or features
+    features |= {word[1:] for word in words if word[0] == "+"}
+    features -= {word[1:] for word in words if word[0] == "-"}
+    if not features & {"conditions", "sources"}:
+        features.add("traffic")
+    for needed in (("sdk-publisher", "devices"), ("sdk-session", "mqtt-session", "clean-session", "group")):
+        fallback = rng.choice(needed[:2])
+        if features.isdisjoint(needed):
+            features.add(fallback)
+    return features

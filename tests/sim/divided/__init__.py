@@ -1,1 +1,0 @@
-"""Compares divided conditions with undivided ones while the cluster scales and crashes."""
