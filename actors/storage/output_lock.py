@@ -6,9 +6,10 @@ from contextlib import ExitStack, closing
 
 from actors.storage.locks import UNSUPPORTED
 from cluster.config import Config
-from cluster.output.continuity import all_slots, repair_manifest
+from cluster.output.continuity import all_slots
 from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import OutputError
+from cluster.output.rebuilding import repair_manifest
 from cluster.output.running_lock import join
 
 

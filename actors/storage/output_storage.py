@@ -12,11 +12,11 @@ from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import ReadOutput
 from cluster.output import adopting, running_lock
 from cluster.output.adopting import Adopted, Compacted
-from cluster.output.continuity import repair_manifest
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.extent import is_local
 from cluster.output.manifest import Claim, slot_folder
+from cluster.output.rebuilding import repair_manifest
 from cluster.output.s3 import with_parameters
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OutputError
 from cluster.output.extent import read_extent
-from cluster.output.manifest import FORMAT, STORE_MARKER, read_newest, slot_folder, slots_in
+from cluster.output.manifest import FORMAT, read_newest, slot_folder, slots_in
 
 REMEDY = "put the latest manifest back or choose a new output.path; in a local folder, starting the broker rebuilds it"
 
@@ -53,19 +53,6 @@ def all_slots(disk: ReadableDisk) -> list[int]:
 def check_manifests(disk: Disk, local: ReadableDisk | None) -> None:
     for slot in all_slots(disk):
         check_manifest(disk, local, slot)
-
-
-def repair_manifest(disk: LocalDisk, slot: int) -> None:
-    """Rebuild a manifest that fails `check_manifest`, unless a store or a newer version has written it."""
-    with disk.locked(f"{slot_folder(slot)}/lock"):
-        try:
-            check_manifest(disk, disk, slot)
-        except OutputError as error:
-            if error.expected == FORMAT or disk.size(STORE_MARKER) >= 0:
-                raise
-            from cluster.output.rebuilding import rebuild_manifest  # needs pyarrow
-
-            rebuild_manifest(disk, slot)
 
 
 def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:

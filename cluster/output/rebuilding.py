@@ -10,18 +10,41 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
-import pyarrow as pa
-
-from cluster.output.continuity import segment_files
+from cluster.output.continuity import check_manifest, segment_files
 from cluster.output.disk import LocalDisk, write_whole
 from cluster.output.errors import OutputError
 from cluster.output.extent import read_extent
-from cluster.output.manifest import DAMAGED, Manifest, Segment, encode_line, manifest_name, newest, read_on, slot_folder
-from cluster.output.segments import describe_segment
+from cluster.output.manifest import (
+    DAMAGED,
+    FORMAT,
+    STORE_MARKER,
+    Manifest,
+    Segment,
+    encode_line,
+    manifest_name,
+    newest,
+    read_on,
+    slot_folder,
+)
 
 
-def rebuild_manifest(disk: LocalDisk, slot: int) -> None:
-    """Write a new manifest, and keep a copy of the old one. The caller holds the slot's lock. Raises OSError."""
+def repair_manifest(disk: LocalDisk, slot: int) -> None:
+    """Rebuild a manifest that fails `check_manifest`, unless a store or a newer version has written it."""
+    with disk.locked(f"{slot_folder(slot)}/lock"):
+        try:
+            check_manifest(disk, disk, slot)
+        except OutputError as error:
+            if error.expected == FORMAT or disk.size(STORE_MARKER) >= 0:
+                raise
+            _rebuild(disk, slot)
+
+
+def _rebuild(disk: LocalDisk, slot: int) -> None:
+    """Write a new manifest, and keep a copy of the old one."""
+    import pyarrow as pa  # late, because the launcher needs it for nothing else
+
+    from cluster.output.segments import describe_segment
+
     folder, extent, old = slot_folder(slot), read_extent(disk, disk, slot), Manifest(inherited=None)
     name = newest(disk.names(folder))
     data = b"" if name is None else disk.read(f"{folder}/{name}")

@@ -11,11 +11,12 @@ import pytest
 from actors.backup.output import OutputCopy
 from actors.storage.output_lock import join_output
 from cluster.output import extent, scrubbing
-from cluster.output.continuity import REMEDY, repair_manifest
+from cluster.output.continuity import REMEDY
 from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import ObjectStorageError, OutputError
 from cluster.output.manifest import Claim, Manifest, slot_folder
 from cluster.output.reader import open_log
+from cluster.output.rebuilding import repair_manifest
 from cluster.output.scrubbing import Scrubber
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.verify import verify
