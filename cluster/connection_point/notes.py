@@ -1,7 +1,7 @@
 """Notes about unacknowledged publications, which are stored until the acknowledgement.
 
 A note is stored as a retained publication that has expired, under the negated sequence number. It thus needs no table
-of its own in each store, in backups and in imports.
+of its own in each store, and earlier releases open the file and delete the note.
 """
 
 from __future__ import annotations

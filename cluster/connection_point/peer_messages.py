@@ -232,6 +232,7 @@ class PeerMessages:
                 self._forwarded.leave(addresses)
             case AdmitPublishers():
                 parts.publication_intake.credit.is_held = False
+                parts.mqtt_sessions.serve()
             case Serve():
                 parts.publication_intake.credit.is_held = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
@@ -241,6 +242,8 @@ class PeerMessages:
                 # The restored sessions get their subscriptions and permissions before the last two calls admit clients.
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
+                if not message.holds_publishers:
+                    parts.mqtt_sessions.serve()
                 parts.validity.handover.stay()
                 parts.interest.serve()
                 parts.availability.serve()

@@ -145,7 +145,6 @@ class DurableSessions:
                 )
                 session.subscriptions.held[number] = change
                 self._changes.send(session.access_point, [change])
-        self._mqtt_sessions.serve()
 
     def attach(self, hello: frames.Hello, window: int) -> Session:
         """Create or resume a client's durable session. Welcome is sent once the connection is recorded on disk."""
@@ -321,5 +320,7 @@ class DurableSessions:
         """End the sessions that have been disconnected for too long, and those whose user was removed."""
         if self._membership.view is None or self._unregistered:
             return  # the matchers must have a session's subscriptions until its end is stored
+        if self._journal.waits_for:
+            return  # the output gate would stay closed for the rest of the outage, and hold up recoveries
         for durable in self.deadlines.expired(self._clock.now_ms, self._gate):
             self.end(self._table.sessions[durable.number])

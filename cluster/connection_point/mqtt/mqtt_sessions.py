@@ -59,7 +59,7 @@ class MqttSessions:
         self._publishers = publishers
         self._finished = finished
         self._is_serving = False
-        """Whether the list of users has arrived. Wills wait for it."""
+        """Whether the cluster has admitted publishers. Wills wait for that."""
 
     def restored(self, durable: DurableSession) -> None:
         """Report that a restart has ended a session's MQTT connection."""
@@ -68,7 +68,7 @@ class MqttSessions:
             self._finished.interrupted.append((durable.client_id, state.instance))
 
     def serve(self) -> None:
-        """Start publishing wills, now that the users are known and their permissions can be checked."""
+        """Start publishing wills, now that their permissions can be checked and their receivers are ready."""
         if not self._is_serving:
             self._is_serving = True
             for about, due in list(self._table.due_wills.items()):
@@ -159,8 +159,8 @@ class MqttSessions:
 
     def _publish(self, about: PublicationId, due: DueWill) -> None:
         client_id = about[0]
-        # The client's next login waits for the note's deletion. Otherwise a crash could repeat the will after the
-        # client's "online".
+        # The client's next login waits for the note's deletion, within the limit of `clients/takeovers.py`, so that a
+        # crash does not repeat the will after the client's "online".
         self._publishers.begin_pending(client_id)
         permission = self._gate.owner_permission(client_id, due.guest)
         if permission is None or (

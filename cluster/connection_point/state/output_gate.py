@@ -37,7 +37,7 @@ PASSES: Final[frozenset[type]] = frozenset({
     # The data path carries all clients' traffic. A changed session's share is held before it enters these messages.
     messages.Publications, messages.ChangeSubscriptions, messages.Delivered, messages.NameClients,
     # These mark a position in the data path, so they must keep their place in it.
-    messages.Switch, messages.Renew, messages.EpochEnded, messages.Cut,
+    messages.Switch, messages.Renew, messages.EpochEnded, messages.Cut, messages.PublishersFinished,
     # These are about connections, which are not stored, and the logins of ordinary sessions need them.
     messages.SessionOpened, messages.SessionClosed, messages.ClientBegan, messages.TakeoverBarrier, messages.Referred,
     # Queries, their answers, and requests that do not depend on a session's stored state.
@@ -46,7 +46,7 @@ PASSES: Final[frozenset[type]] = frozenset({
     # A durable session is sent only what its stored queue contains (`durable/`), and is welcomed once it is stored.
     frames.Notify, frames.NotifyValid, frames.NotifyPast, frames.Dropped, frames.Skipped, frames.Welcome, frames.Held,
     frames.KeptIdentifiers,
-    # A client stays connected and can publish while its change waits.
+    # A client stays connected, and gets its acknowledgements, while its change waits.
     frames.Acknowledged, frames.Ping, frames.AskProgress, frames.Move, frames.TokenRenewed, frames.InterestChanged,
     frames.LeaseRenewed,
 })  # fmt: skip

@@ -158,9 +158,15 @@ class Changes:
         return count >= CHANGES_IN_FLIGHT or size >= CHANGE_BYTES_IN_FLIGHT
 
     @property
+    def gated(self) -> int:
+        """The number of changes that wait at the output gate."""
+        return len(self._gated)
+
+    @property
     def is_gate_full(self) -> bool:
         """Whether too many changes wait for the disk, so that durable sessions' subscription requests must wait."""
-        return len(self._gated) >= CHANGES_IN_FLIGHT or self._gated_bytes >= CHANGE_BYTES_IN_FLIGHT
+        is_full = len(self._gated) >= CHANGES_IN_FLIGHT or self._gated_bytes >= CHANGE_BYTES_IN_FLIGHT
+        return is_full or self._journal.is_backlogged()
 
     @property
     def settled(self) -> bool:
@@ -211,6 +217,7 @@ class Changes:
         """
         change = session.subscriptions.held[number]
         if normal_form != change.normal_form:
+            session.queue.save_normal_form(number, normal_form)  # first, because it closes the output gate
             change = self.create(
                 session.key & SESSION_MASK,
                 request=None,
@@ -219,7 +226,6 @@ class Changes:
                 normal_form=normal_form,
             )
             session.subscriptions.held[number] = change
-            session.queue.save_normal_form(number, normal_form)
             self.send(session.access_point, [change])
         return change.change
 

@@ -128,7 +128,7 @@ class ReceivePermissions:
             if former.role != permission.role and subscriptions.shared_any:
                 members = {number for number, held in subscriptions.held.items() if held.member}
                 subscriptions.outdated = members | subscriptions.outdated
-                self._waiting.append(session)
+                self._schedule(session)
             return
         guard = session.guard = None if permission.unrestricted_receive else Guard(permission)
         if session.durable is None:
@@ -137,7 +137,11 @@ class ReceivePermissions:
         subscriptions.outdated = set(subscriptions.held) or NO_SET
         for change in subscriptions.closing.values():
             self._await(session, change)
-        self._waiting.append(session)
+        self._schedule(session)
+
+    def _schedule(self, session: Session) -> None:
+        # The updates of durable sessions wait for the disk, so they must not be ahead of the others.
+        (self._waiting.appendleft if session.durable is None else self._waiting.append)(session)
 
     def _charge(self, session: Session, user: str) -> None:
         session.subscriptions.held.charge_to(self._filter_quotas.account(user) if user else None)
@@ -179,11 +183,13 @@ class ReceivePermissions:
         if not self._waiting or self._membership.recovering:
             return
         count = size = 0
-        while self._waiting and len(self._in_flight) < RENEWALS_IN_FLIGHT and not self._changes.full:
+        while self._waiting and not self._changes.full:
+            session = self._waiting[0]
+            if len(self._in_flight) >= RENEWALS_IN_FLIGHT + (self._changes.gated if session.durable is None else 0):
+                break
             if count >= RENEWED_AT_ONCE or size >= RENEWED_BYTES:
                 self._out.append(Again())
                 break
-            session = self._waiting[0]
             if self._table.sessions.get(session.key & SESSION_MASK) is session and session.subscriptions.outdated:
                 size += self._renew(session, session.subscriptions.outdated.pop())
                 session.subscriptions.outdated = session.subscriptions.outdated or NO_SET

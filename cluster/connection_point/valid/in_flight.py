@@ -110,7 +110,9 @@ class RecentValues:
         self._by_key: OrderedDict[str, list[int]] = OrderedDict()  # least recently published first
 
     def add(self, keys: Sequence[str], first: int, readings: int, settled: int) -> dict[int, list[int]]:
-        """Record a frame. Return the earlier sequences of each key that has any, by the key's newest sequence.
+        """Record a frame. Return the sequences of each key that has earlier ones, by the key's newest sequence.
+
+        Later calls update the returned lists. Copying them would take quadratic time for a key that changes quickly.
 
         Args:
             readings: The number of sequences that each publication takes.
@@ -127,5 +129,5 @@ class RecentValues:
         for sequences in map(by_key.__getitem__, set(keys) - {""}):
             del sequences[: bisect_right(sequences, min(settled, first - 1))]
             if len(sequences) > readings:
-                older[sequences[-1]] = sequences[:-readings]
+                older[sequences[-1]] = sequences
         return older

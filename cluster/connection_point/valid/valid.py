@@ -39,6 +39,7 @@ from cluster.connection_point.journal import (
     RemoveWithdrawal,
     SaveValid,
     SaveWithdrawal,
+    Write,
 )
 from cluster.connection_point.notes import OlderValues, is_note, remove_note, save_note, stored_notes
 from cluster.connection_point.valid.capacity import RESERVE, Usage
@@ -80,7 +81,10 @@ class Kept:
     is_final: bool = False
     """Whether the publisher can no longer retransmit this publication. The flag is not stored on disk."""
     older: Sequence[int] = ()
-    """Until it is settled, the sequences of the publisher's earlier values for the key that may still arrive live."""
+    """Until it is settled, the sequences of the publisher's values for the key that may still arrive live."""
+
+    def before(self, sequence: int) -> list[int]:
+        return [one for one in self.older if one < sequence]
 
     @property
     def size(self) -> int:
@@ -105,6 +109,8 @@ class ValidPublications:
         self._usage = Usage()
         self._decided_usage = Usage()
         self.index = ValidIndex()
+        self.unnoted: dict[Key, Kept] = {}
+        """The saved publications whose `older` values `gather` has yet to save."""
         self.refused = 0
         """How many publications `valid.publications` or `valid.bytes` has refused. A role's refusals do not count."""
         self.decisions = 0
@@ -219,11 +225,23 @@ class ValidPublications:
     def _save(self, key: Key, valid: Kept) -> None:
         if not valid.saved and valid.decided:
             valid.saved = True
+            if valid.older:
+                self.unnoted[key] = valid
             self._write(
                 SaveValid(*key, valid.time_us, valid.until_us, valid.settled, valid.payload, valid.key, valid.version)
             )
-            if valid.older:
-                self._write(save_note(key, OlderValues(list(valid.older))))
+
+    def gather(self) -> tuple[list[Write], None]:
+        """Return the notes for a batch of the journal. Most values of a busy key are replaced before they need one."""
+        unnoted, self.unnoted = self.unnoted, {}
+        return [save_note(key, OlderValues(valid.before(key[2]))) for key, valid in unnoted.items()], None
+
+    def on_disk(self, receipt: None) -> None:
+        """Do nothing, because a note is in the same batch as its publication."""
+
+    def _remove_note(self, key: Key) -> None:
+        self.unnoted.pop(key, None)
+        self._write(remove_note(key))
 
     def restore(self, recovered: Recovered, now_us: int, now_ms: int) -> None:
         """Load the persisted publications and tombstones. `now_us` is wall-clock time, and `now_ms` is Tick time."""
@@ -244,7 +262,7 @@ class ValidPublications:
             if key in self._valid:
                 self._valid[key].older = note.sequences
             else:
-                self._write(remove_note(key))
+                self._remove_note(key)
 
     def begin(self, now_ms: int) -> None:
         """Shift all expiry times by `now_ms` at the first timer tick.
@@ -361,7 +379,7 @@ class ValidPublications:
             valid.saved = False
             self._write(RemoveValid(*key))
             if valid.older:
-                self._write(remove_note(key))
+                self._remove_note(key)
 
     def withdraw(
         self,
@@ -428,7 +446,7 @@ class ValidPublications:
             valid = self._valid[key]
             if valid.older:
                 valid.older = ()
-                self._write(remove_note(key))
+                self._remove_note(key)
             if valid.key and not valid.settled:
                 valid.saved = False  # the record written when it was decided must be updated
             valid.settled = True
@@ -505,7 +523,14 @@ def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
     left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
     times = valid.time_us, valid.until_us, left_ms
     return ValidPublication(
-        *key, *times, valid.settled, valid.payload, valid.key, valid.version, valid.is_final, list(valid.older)
+        *key,
+        *times,
+        valid.settled,
+        valid.payload,
+        valid.key,
+        valid.version,
+        valid.is_final,
+        valid.before(key[2]) if valid.older else [],
     )
 
 

@@ -121,6 +121,8 @@ class Validity:
 
     def _write(self, write: OfValid) -> None:
         self._journal.write(write)
+        if self.store.unnoted:
+            self._journal.changed(self.store)
         self._written = self._journal.present
 
     def _is_written(self) -> bool:

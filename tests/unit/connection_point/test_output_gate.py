@@ -115,8 +115,9 @@ ENDINGS = {
 def test_a_publisher_waits_until_the_end_of_its_subscriber_is_stored(ending, recovers):
     broker = Broker()
     lamp = broker.login("lamp", "lamp", expiry_s=2)
-    broker.fill_disk()
+    broker.assembly.unsynced = list  # this change is the first write that meets the full disk
     ENDINGS[ending](broker, lamp)
+    broker.fill_disk()
     assert broker.is_acknowledged("other")
     if recovers:
         broker.crash(Peer(MATCHER, 0))
@@ -125,6 +126,15 @@ def test_a_publisher_waits_until_the_end_of_its_subscriber_is_stored(ending, rec
     broker.free_disk()
     assert broker.got(broker.last, PubackPacket)
     assert bool(broker.got(lamp, UnsubackPacket)) == (ending == "unsubscribe")
+
+
+def test_a_session_that_is_due_to_expire_on_a_full_disk_holds_up_no_recovery():
+    broker = Broker()
+    lamp = broker.login("lamp", "lamp", expiry_s=2)
+    broker.fill_disk()
+    ENDINGS["expiry"](broker, lamp)
+    broker.crash(Peer(MATCHER, 0))
+    assert broker.is_acknowledged("other")
 
 
 def test_changes_that_wait_for_the_disk_do_not_block_those_of_ordinary_sessions(monkeypatch):
