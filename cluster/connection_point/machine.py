@@ -297,8 +297,7 @@ class ConnectionPoint:
 
         # Exit points: send the acknowledgements that were waiting for space in the clients' queues.
         parts.run_tokens.flush()
-        self._client_names.flush(self._out)
-        self._client_names.set_queues(parts.replays.queues, self._out)
+        self._client_names.flush(self._out, parts.replays.queues)
         if parts.validity.searches.busy:
             self._out.append(Again())
 

@@ -48,17 +48,18 @@ class ClientNames:
         """Stop sending to an exit point until the link (lane) to it is up again."""
         self._exit_points.discard(peer)
 
-    def set_queues(self, queues: frozenset[int], out: list[Instruction]) -> None:
-        """Send the ids of the subscriptions that use the output as their queue, if they have changed."""
-        if queues is not self._queues and (queues or self._queues):
-            self._queues = queues
-            out += [Send(peer, NameClients([], [], queues)) for peer in sorted(self._exit_points)]
+    def flush(self, out: list[Instruction], queues: frozenset[int] = frozenset()) -> None:
+        """Send the ids that were registered or unregistered since the last call to all exit points.
 
-    def flush(self, out: list[Instruction]) -> None:
-        """Send the ids that were registered or unregistered since the last call to all exit points."""
+        Args:
+            queues: The ids of the subscriptions that use the output as their queue. They are sent if they have changed.
+        """
         if self._new or self._ended:
             self._send(sorted(self._exit_points), self._new, self._ended, out)
             self._new, self._ended = [], []
+        if queues is not self._queues and (queues or self._queues):
+            self._queues = queues
+            out += [Send(peer, NameClients([], [], queues)) for peer in sorted(self._exit_points)]
 
     def _send(
         self, peers: Iterable[Peer], names: list[tuple[int, str]], ended: list[int], out: list[Instruction]
