@@ -93,8 +93,10 @@ class NotificationIntake:
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
-                if number in self._journal.gated:  # a crash would restore the ended session, without these
-                    self._tokens.hold_until_stored(tokens_of(exit_point, message, runs))
+                # A crash would restore the ended session, without these. They wait for no later batch than its end,
+                # because a departing connection point may exit after that one.
+                if batch := self._journal.gated.get(number):
+                    self._tokens.hold_until_stored(tokens_of(exit_point, message, runs), batch)
                 continue
             if session.durable is not None:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.

@@ -52,10 +52,10 @@ class RunTokens:
         if session.connection is not None:
             self._table.holding.add(session.connection)
 
-    def hold_until_stored(self, tokens: list[Token]) -> None:
-        """Withhold these acknowledgements until the journal's current batch is on disk."""
+    def hold_until_stored(self, tokens: list[Token], batch: int = 0) -> None:
+        """Withhold these acknowledgements until a pending batch of the journal is on disk, by default the current."""
         self._hold(tokens)
-        self._journal.then(partial(self._stored, self._recoveries, tokens))
+        self._journal.when(batch or self._journal.present, partial(self._stored, self._recoveries, tokens))
 
     def received(self, exit_point: int, message: Deliver) -> None:
         """Queue the acknowledgements for a processed Deliver message, except those that are withheld."""

@@ -191,3 +191,16 @@ def test_a_pause_of_the_broker_counts_against_no_keep_alive_and_no_expiry():
     assert broker.got(broker.login("wall", expiry_s=10), ConnackPacket)[0].session_present
     broker.wait(4000)
     assert lamp in broker.closed
+
+
+def test_an_ended_session_withholds_acknowledgements_only_until_its_end_is_stored():
+    """A departing connection point exits after that write, and a later acknowledgement would never be sent."""
+    broker = Broker()
+    broker.login("lamp", "lamp", expiry_s=60)
+    broker.assembly.unsynced = list
+    broker.login("lamp")
+    batches = broker.assembly.session_disks[broker.peer].waiting
+    assert not broker.is_acknowledged("lamp")
+    broker.assembly.sync(broker.peer, batches)
+    broker.wait(100)
+    assert broker.got(broker.last, PubackPacket)
