@@ -27,6 +27,7 @@ from actors.storage.ngsi_key import NGSI_KEY
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import AUTOSCALER_FILE
 from actors.storage.stored_users import WEB_SECRET
+from actors.uplink import outbox_file
 from cluster.config import USERS_FILE, Config, load_config
 from cluster.errors import ConfigError
 from cluster.helpers.files import sync_folder
@@ -102,7 +103,7 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
         directory, users = config.directory, config.users_file.absolute()
         records = database_records(directory)
         databases = copy_databases(directory, folder)
-        check_copies(folder, records)
+        check_copies(folder, records, outbox_file.LAYOUT)
     else:
         from actors.backup.store import export_store  # needs psycopg
 

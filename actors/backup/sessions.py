@@ -17,22 +17,18 @@ import sqlite3
 import time
 from collections import defaultdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from actors.backup.archive import BackupError
+from actors.storage.session_repair import fields_of, skip_result_numbers
 from actors.uplink.gateway import HOME_IDS
-from cluster.conditions.parts import NUMBERS_APART, part_of
 from cluster.connection_point.durable.state import SavedState
-from cluster.folding.records import HEAD
-from cluster.folding.saved_state import FoldState
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.names import INTERNAL_USER
-from cluster.wire.results import PUBLISHER_PREFIX
 
 _NAME: Final = SavedState.__struct_fields__.index("name")
-_EMITTED: Final = FoldState.__struct_fields__.index("told")
 _encode = msgspec.msgpack.encode
 _UPLINK: Final = f"{INTERNAL_USER}/{HOME_IDS[0]}"
 """The uplink's session keeps its identity, because the outbox is restored to the same instant."""
@@ -50,7 +46,7 @@ def rename_sessions(directory: Path) -> None:
                 if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sessions'").fetchall():
                     continue  # its connection point was only just starting
                 for session, state in database.execute("SELECT session, state FROM sessions").fetchall():
-                    if not (fields := _fields(state)) or fields[0] == _UPLINK:
+                    if not (fields := fields_of(state)) or fields[0] == _UPLINK:
                         continue
                     client_id = str(fields[0])
                     fields += [[]] * (_NAME + 1 - len(fields))
@@ -59,26 +55,3 @@ def rename_sessions(directory: Path) -> None:
                     skip_result_numbers(database, session, client_id, emitted)
         except sqlite3.Error as error:
             raise BackupError(f"cannot restore {path.name}: {error}") from error
-
-
-def skip_result_numbers(database: sqlite3.Connection, session: int, client_id: str, now_us: int) -> None:
-    """If the session is a condition's, continue its result numbers from the current time."""
-    if not client_id.startswith(PUBLISHER_PREFIX):
-        return
-    emitted = now_us + part_of(client_id)[1] * NUMBERS_APART
-    heads = "SELECT number, record FROM fold_records WHERE session = ? AND key = ?"
-    for number, record in database.execute(heads, (session, HEAD)).fetchall():
-        if len(fields := _fields(record)) > _EMITTED:
-            fields[_EMITTED] = max(fields[_EMITTED], emitted)
-            database.execute(
-                "UPDATE fold_records SET record = ? WHERE session = ? AND number = ? AND key = ?",
-                (_encode(fields), session, number, HEAD),
-            )
-
-
-def _fields(record: bytes) -> list[Any]:
-    """Decode a record as a list, so that it keeps the layout of the release that wrote it."""
-    try:
-        return msgspec.msgpack.decode(record, type=list[Any])
-    except msgspec.DecodeError:
-        return []  # restored as it is, like all other data that only the broker can interpret

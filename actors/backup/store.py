@@ -17,6 +17,7 @@ from typing import Any
 from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
 from actors.storage.checksums import Table
+from actors.storage.commit_records import delete_records
 from actors.storage.postgres import Postgres
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_coordinator import STATE_DOCUMENT
@@ -82,6 +83,7 @@ def _export_sessions(snapshot: _Snapshot, folder: Path) -> None:
             path = sessions_path(folder, slot)
             if not path.exists():
                 SessionStore(path, DeadLetters(dead_letters_path(folder, slot), 0)).close()  # creates the tables
+                delete_records(path)  # the rows get their checksums when the file is next opened
             decoded = (
                 [one.decode() if text else one for one, text in zip(row[1:], texts, strict=True)] for row in rows
             )

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from actors.storage.damage import read_checked
-from actors.storage.users_file import stamp_of
 from cluster.config import read_lines, settings_from
 from cluster.errors import ConfigError
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import replace_file, stamp_of
 from cluster.uplink.privacy.settings import PrivacySettings
 
 if TYPE_CHECKING:

@@ -11,6 +11,7 @@ import os
 import secrets
 import sqlite3
 import threading
+import time
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,6 +24,8 @@ from actors.storage.full_disk import is_disk_full
 from cluster.helpers.files import stamp_of, sync_folder
 
 WATCH_S = 1.0
+RECORD_NS = 10_000_000
+"""Commits that follow a recorded one this closely are left to the next record, which `watch` writes at the latest."""
 
 
 class CheckedDatabase:
@@ -92,7 +95,7 @@ class CheckedDatabase:
         return CommitRecord(self._record.identity, self._record.position + 1)
 
     def _write_record(self) -> None:
-        self._is_synced = False
+        self._is_synced, self._record_due_ns = False, time.monotonic_ns() + RECORD_NS
         with contextlib.suppress(OSError):  # a record may be behind
             os.pwrite(self._record_file.fileno(), self._record.encode(), 0)
 
@@ -112,7 +115,8 @@ class CheckedDatabase:
                         database.execute("UPDATE totals SET total = ? WHERE name = 'position'", record[1:])
                 self._record = record
             finally:
-                if database.total_changes != changes:  # also after a failure, as `watch` relies on the record's time
+                # Also after a failure, because `watch` relies on the record's time.
+                if database.total_changes != changes and time.monotonic_ns() >= self._record_due_ns:
                     self._write_record()
 
     def _rebuild(self, source: sqlite3.Connection | None, record: CommitRecord | None, reason: str) -> Findings:
@@ -174,8 +178,8 @@ class CheckedDatabase:
         stamps = self._stat()
         if stamps == self._stamps:
             return ""
-        # The record is written after each of our own writes, and its time is from the same clock as the file's.
-        own_ns, is_suspect = os.fstat(self._record_file.fileno()).st_mtime_ns, False
+        # Our own writes are hardly later than the record, whose time is from the same coarse clock as the file's.
+        own_ns, is_suspect = os.fstat(self._record_file.fileno()).st_mtime_ns + 5 * RECORD_NS, False
         for (time_ns, size, inode), (_, former_size, former_inode) in zip(stamps, self._stamps, strict=True):
             if inode != former_inode or (former_size and not size):
                 return "it was deleted, emptied or replaced while in use"

@@ -232,6 +232,7 @@ def examine(
     if record and own.position < record.position:
         note(f"it ends at commit {own.position:,} of {record.position:,}")
         found.is_behind = True
+    is_doubtful = bool(found.reason) or layout.marker in schema or not totals  # otherwise its backup has checked it
     if found.reason and not is_sealed:
         found.incomplete.update(layout.tables)
     for table in layout.tables:
@@ -240,7 +241,7 @@ def examine(
         source = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
         query = f"SELECT {', '.join(table.columns)}, {source if is_sealed else f'NULL, 0 FROM {table.name}'}"
         store = _update(table, *table.values) if table.is_part else _insert(table.name, table.key, table.values)
-        total, decode = 0, layout.decoders.get(table)
+        total, decode = 0, layout.decoders.get(table) if is_doubtful else None
         for stored in rows_of(query, table):
             row, crc, total = stored[:-2], stored[-2], total + stored[-1]
             if table.is_part and crc is None and not row[-1]:

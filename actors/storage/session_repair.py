@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import sqlite3
 import time
+from typing import Any, Final
 
 import msgspec
 
@@ -19,13 +20,18 @@ from actors.storage.session_tables import (
     SUBSCRIPTIONS,
     VALID,
 )
+from cluster.conditions.parts import NUMBERS_APART, part_of
 from cluster.connection_point.durable.losses import DAMAGED
 from cluster.connection_point.durable.state import decode_state
 from cluster.connection_point.journal import ASIDE
+from cluster.folding.records import HEAD
+from cluster.folding.saved_state import FoldState
 from cluster.messages.ids import SESSION_MASK
+from cluster.wire.results import PUBLISHER_PREFIX
 
 NAMED = 10
 """How many sessions a report names."""
+_EMITTED: Final = FoldState.__struct_fields__.index("told")
 _CONTENTS = {
     SESSIONS: "whole durable sessions",
     FOLD_RECORDS: "rule state",
@@ -37,8 +43,6 @@ _CONTENTS = {
 
 def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
     """Implement `Layout.repair`."""
-    from actors.backup.sessions import skip_result_numbers
-
     for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS):
         database.execute(f"DELETE FROM {table.name} WHERE session NOT IN (SELECT session FROM sessions)")
     # The other parts of a rule's record would give wrong results.
@@ -72,3 +76,26 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         more = f" and {len(names) - NAMED:,} more" * (len(names) > NAMED)
         lost.append(f"notifications or subscriptions of the sessions {', '.join(names[:NAMED])}{more}")
     return ", ".join(lost) or "records that prevent duplicates"
+
+
+def skip_result_numbers(database: sqlite3.Connection, session: int, client_id: str, now_us: int) -> None:
+    """If the session is a condition's, continue its result numbers from the current time."""
+    if not client_id.startswith(PUBLISHER_PREFIX):
+        return
+    emitted = now_us + part_of(client_id)[1] * NUMBERS_APART
+    heads = "SELECT number, record FROM fold_records WHERE session = ? AND key = ?"
+    for number, record in database.execute(heads, (session, HEAD)).fetchall():
+        if len(fields := fields_of(record)) > _EMITTED:
+            fields[_EMITTED] = max(fields[_EMITTED], emitted)
+            database.execute(
+                "UPDATE fold_records SET record = ? WHERE session = ? AND number = ? AND key = ?",
+                (msgspec.msgpack.encode(fields), session, number, HEAD),
+            )
+
+
+def fields_of(record: bytes) -> list[Any]:
+    """Decode a record as a list, so that it keeps the layout of the release that wrote it."""
+    try:
+        return msgspec.msgpack.decode(record, type=list[Any])
+    except msgspec.DecodeError:
+        return []  # restored as it is, like all other data that only the broker can interpret

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from actors.storage import session_store, store
 from actors.storage.checked_database import CheckedDatabase
-from actors.storage.checksums import examine, schema_of
+from actors.storage.checksums import Layout, examine, schema_of
 from actors.storage.commit_records import CommitRecord, delete_records, read_record, recorded_files
 from actors.storage.damage import plain_files, read_checked, set_aside
 from actors.storage.database import DamagedFile, connect, store_errors
@@ -88,13 +88,13 @@ def database_records(directory: Path) -> dict[Path, CommitRecord | None]:
     return {path: read_record(path) for path in paths}
 
 
-def check_copies(folder: Path, records: dict[Path, CommitRecord | None]) -> None:
+def check_copies(folder: Path, records: dict[Path, CommitRecord | None], outbox: Layout | None = None) -> None:
     """Raise StoreError if a database that was copied to `folder` is damaged, or a recorded one is missing there."""
-    from actors.uplink import outbox_file
-
     layouts = {"coordinator": store.LAYOUT, "sessions": session_store.LAYOUT}
     for path, record in records.items():
-        layout, reason = layouts.get(path.stem.partition("-")[0], outbox_file.LAYOUT), "it is missing"
+        layout, reason = layouts.get(path.stem.partition("-")[0], outbox), "it is missing"
+        if layout is None:
+            continue
         if (copy := folder / path.name).exists():
             with store_errors(path), contextlib.closing(connect(copy, layout.format, timeout_s=0)) as database:
                 reason = examine(database, layout, record).reason

@@ -21,7 +21,7 @@ from tests.support.waiting import until
 def test_damage_is_reported_at_the_start_and_while_running(tmp_path, tmp_path_factory, cell):
     async def run():
         async with launch(load_config(write(tmp_path, output={"path": "out", "all": True}))) as broker:
-            assert await check(broker, prepared, await served(broker), names)
+            assert await check(broker, tmp_path / "data", prepared, await served(broker), names)
             for file in (tmp_path / "data").glob("*.damaged-*"):
                 file.unlink()
             assert not (await broker.admin.status())["health"]

@@ -12,6 +12,8 @@ from actors.storage.store import AutoscalerFile
 from cluster import connect
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import PubackPacket, PublishPacket, TopicRequest
+from cluster.output.disk import LocalDisk
+from cluster.output.extent import read_extent
 from tests.support.brokers.edge_commands import edge, status_when, write
 from tests.support.mqtt.device import Device
 from tests.support.waiting import deadline, take, until
@@ -73,6 +75,10 @@ async def fill(folder, upstream):
             AutoscalerFile(folder / "data").write_autoscaler(b"{%s}" % (b" " * run))
             await status_when(path, lambda one, run=run: one["up"]["waiting"] >= 11 * (run + 1))
             if run:
+                out = LocalDisk(
+                    folder / "data" / "out"
+                )  # damage to rows that are not recorded yet passes for a torn tail
+                await until(lambda out=out: read_extent(out, out, 0).next >= len(VALUES) + 2)
                 copy("killed")
         copy("stopped" if run else "older-stopped")
 
@@ -126,15 +132,19 @@ async def served(broker):
     return found
 
 
-async def check(broker, prepared, found, names):
+async def check(broker, data, prepared, found, names):
     """Check one cell, and return the faults."""
-    data, whole = broker.config.directory, prepared / "stopped"
+    whole = prepared / "stopped"
     assert all(set(values) <= set(VALUES) for values in found.values()), found
     assert set(read_dead_letters(data)) <= set(read_dead_letters(whole))
     lost = [name for name, values in found.items() if values != VALUES]
     lost += ["conditions"] * (len(await broker.admin.conditions()) != 2)
     for name in (*SMALL, "dead-letters-0.jsonl"):
         lost += [name] * (not (data / name).exists() or (data / name).read_bytes() != (whole / name).read_bytes())
-    faults = [one["text"] for one in (await broker.admin.status())["health"] if one["kind"] == "broker"]
-    assert not lost or any(name in text for name in names for text in faults), (lost, faults)
-    return faults
+    print("lost:", lost)
+    async with deadline():  # the matched output is checked in the background
+        while True:
+            faults = [one["text"] for one in (await broker.admin.status())["health"] if one["kind"] == "broker"]
+            if not lost or any(name in text for name in names for text in faults):
+                return faults
+            await asyncio.sleep(0.05)

@@ -182,10 +182,10 @@ def test_the_data_directory_is_set_in_any_layout(tmp_path, text):
 
 def test_a_restore_overwrites_nothing(backup, tmp_path):
     data = tmp_path / "original" / "data"
-    before = {path: path.read_bytes() for path in data.iterdir()}
+    before = {path: path.read_bytes() for path in data.rglob("*.*")}
     result = kittiwake("restore", str(backup), "--directory", str(data))
     assert (result.exit_code, "never overwrites" in result.stderr) == (1, True)
-    assert {path: path.read_bytes() for path in data.iterdir()} == before
+    assert {path: path.read_bytes() for path in data.rglob("*.*")} == before
 
 
 def repacked(backup, change):

@@ -4,11 +4,17 @@ In each cell nothing is lost, or the status is unhealthy and names the file. Not
 """
 
 import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from actors.uplink.outbox_file import OutboxFile
 from cluster import connect
+from cluster.uplink.dating import Now
+from cluster.uplink.outbox import Outbox
+from cluster.uplink.store import Numbered
 from tests.support.brokers.damage import (
     DAMAGE,
     SMALL,
@@ -54,7 +60,7 @@ async def check_edge(folder, prepared, names):
         forwarded = await app.subscribe("exists v")
         async with edge(configure(folder, city.url)) as broker:
             found = await served(broker) | {"forwarded": sorted(set(await values_until_end(forwarded)))}
-            return found, await check(broker, prepared, found, names)
+            return found, await check(broker, folder / "data", prepared, found, names)
 
 
 def test_the_table_has_every_kind_of_file(prepared):
@@ -75,3 +81,19 @@ async def test_nothing_is_lost_or_the_status_names_the_file(tmp_path, prepared, 
     found, _ = await check_edge(tmp_path, prepared, damaged_copy(prepared, tmp_path / "data", ending, kind, damage))
     if (ending, damage) == ("stopped", "flipped") and kind in ("sessions-0.db", "outbox.db"):
         assert min(map(len, found.values())) >= len(VALUES) - 1, "what is sound is served"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rows", ["state", "numbered WHERE last_sequence = 2"])
+@conversation
+async def test_an_outbox_forwards_its_readings_without_its_counters_or_one_in_flight(tmp_path, prepared, rows):
+    path = shutil.copytree(prepared / "stopped", tmp_path / "data") / "outbox.db"
+    with closing(OutboxFile(path)) as file, (outbox := Outbox(file, "", Now(0, 0))).transaction():
+        for sequence, row in enumerate(file.waiting(0, 4, 1 << 20), 1):
+            outbox.number([Numbered(sequence, row.entry, False)])
+            outbox.delete([row])
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute(f"DELETE FROM {rows}")
+    found, faults = await check_edge(tmp_path, prepared, ["outbox.db"])
+    assert len(found["forwarded"]) >= len(VALUES) - 1
+    assert "outbox.db" in faults[0]
