@@ -24,11 +24,13 @@ import msgspec
 from actors.backup.archive import BackupError
 from actors.storage.session_repair import fields_of, skip_result_numbers
 from actors.uplink.gateway import HOME_IDS
+from cluster.config.sinks import OUTPUT_VARIABLE
 from cluster.connection_point.durable.state import SavedState
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.names import INTERNAL_USER
 
 _NAME: Final = SavedState.__struct_fields__.index("name")
+_CONTEXT: Final = SavedState.__struct_fields__.index("context")
 _encode = msgspec.msgpack.encode
 _UPLINK: Final = f"{INTERNAL_USER}/{HOME_IDS[0]}"
 """The uplink's session keeps its identity, because the outbox is restored to the same instant."""
@@ -51,6 +53,8 @@ def rename_sessions(directory: Path) -> None:
                     client_id = str(fields[0])
                     fields += [[]] * (_NAME + 1 - len(fields))
                     fields[_NAME] = names[client_id]
+                    if len(fields) > _CONTEXT:
+                        fields[_CONTEXT].pop(OUTPUT_VARIABLE, None)
                     database.execute("UPDATE sessions SET state = ? WHERE session = ?", (_encode(fields), session))
                     skip_result_numbers(database, session, client_id, emitted)
         except sqlite3.Error as error:

@@ -177,7 +177,9 @@ class Consumer:
         """The notifications that are written and not acknowledged yet."""
         self._has_written = asyncio.Event()
         self._failing: set[int] = set()
-        self._dropped = self._gaps = self._writes = 0
+        self._dropped = self._gaps = 0
+        self.expects_gap = False
+        """Whether a gap before the next write is no loss: after a restore, a new output.path or a new `since`."""
         self._written_times: dict[int, float] = {}
         """For each subscription, when the cluster accepted its notification that was written last."""
 
@@ -232,8 +234,7 @@ class Consumer:
         progress, counts = self.progress, self._client.dropped
         gaps = counts.get("incomplete", 0)
         dropped = sum(counts.values()) - counts.get("rejected", 0) - gaps
-        # A gap before the first notification is normal after a restore, or with a `since` beyond the stored past.
-        if dropped > self._dropped or (gaps > self._gaps and self._writes):
+        if dropped > self._dropped or (gaps > self._gaps and not self.expects_gap):
             progress.last_loss = time.time()
         progress.dropped += dropped - self._dropped
         progress.gaps += gaps - self._gaps
@@ -332,9 +333,9 @@ class Consumer:
 
     def _record_progress(self, lane: int, latest: Notification, delivered: int) -> None:
         progress = self.progress
-        if not self._writes:
+        if self.expects_gap:
             self.refresh()  # so that the gaps so far are not taken for losses
-        self._writes += 1
+            self.expects_gap = False
         self._moved_s[lane] = time.monotonic()
         for number in latest.subscription_ids:
             self._written_times[number] = latest.time or latest.at

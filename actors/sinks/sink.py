@@ -7,6 +7,7 @@ import contextlib
 import logging
 import secrets
 import time
+import zlib
 from typing import Any
 
 import msgspec
@@ -18,7 +19,7 @@ from actors.sinks.files import read_setting
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.config import Config
-from cluster.config.sinks import SESSION_PREFIX, SESSION_VARIABLE, Sink
+from cluster.config.sinks import OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.coordinator.sinks import sink_signature
 from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedError, SessionError
 from cluster.past import NOW, Past, split_past, with_past
@@ -144,9 +145,14 @@ class SinkRunner:
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
         held = [await client.take_up(number) for number in client.held]
         current = await self._collect(client, held)
+        output, past = zlib.crc32(str(self._config.output.path).encode()), _parts(self._text)[2]
+        if is_other := client.context.get(OUTPUT_VARIABLE) != output:
+            await client.set_context({OUTPUT_VARIABLE: output})
+        expects_gap = is_other if current in held else past is not None and past.since != NOW
         self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
             self._consumer = Consumer(f"sink {self._name}", client, destination, self._progress, self._retry_s)
+            self._consumer.expects_gap = expects_gap
             following = self._follow_filter(client, self._consumer, current, held)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             try:
@@ -199,6 +205,7 @@ class SinkRunner:
             if (current.policy, _parts(current.filter)[2]) == (policy, _parts(text)[2]):
                 await current.update(text)
             else:
+                consumer.expects_gap = True
                 current = await client.subscribe(text, policy=policy)
         for subscription in held:
             if subscription is not current:

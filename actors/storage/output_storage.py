@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection
 from contextlib import ExitStack
 from typing import Protocol
 
+from actors.storage.full_disk import probe_space
 from actors.storage.waiting import Retry, once
 from cluster.config import Config
 from cluster.exit_point.marks import WrittenMarks
@@ -15,7 +17,7 @@ from cluster.output.adopting import Adopted, Compacted
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.extent import is_local
-from cluster.output.manifest import Claim, slot_folder
+from cluster.output.manifest import Claim, read_newest, slot_folder
 from cluster.output.rebuilding import repair_manifest
 from cluster.output.s3 import with_parameters
 from cluster.output.slot_writer import SlotWriter
@@ -131,6 +133,11 @@ class LocalOutput:
                 locks.enter_context(owner)
             if is_local(self.disk, self.write_ahead):
                 repair_manifest(self.write_ahead, slot)
+                if probe_space(self.write_ahead.root):  # a writer needs space to start; it then commits this expiry
+                    manifest = read_newest(self.disk, slot)
+                    newest_s = max((one.time_last_us / 1e6 for one in manifest.segments.values()), default=0)
+                    for one in settings.expired(manifest, min(time.time(), newest_s), lambda *_: False):
+                        self.disk.remove(one.path)
             writer = SlotWriter(self.disk, self.write_ahead, slot, claim, settings)
             return _LocalLog(self, writer, claim.run, locks.pop_all())
 

@@ -16,10 +16,12 @@ sealing retries and rows accumulate in the store. Above `output.backlog_bytes`, 
 from __future__ import annotations
 
 import ctypes
+import errno
 import logging
 import math
 import threading
 import time
+import zlib
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -27,6 +29,7 @@ from functools import partial
 
 import pyarrow as pa
 
+from actors.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.storage.damage import report_damage
 from actors.storage.database import Fenced, StoreError
 from actors.storage.output_storage import open_storage
@@ -53,6 +56,8 @@ from cluster.messages import (
 )
 from cluster.output.adopting import left_behind
 from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
+from cluster.output.identity import log_ids
 from cluster.output.manifest import STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
 from cluster.output.scrubbing import Scrubber
@@ -147,14 +152,16 @@ class OutputWriter:
         self._reported: set[tuple[str, str]] = set()
         try:
             retry = partial(commits.retry, closing=self._closing)
+            ids = log_ids(local) if self._scrubber else []  # before the writer replaces a missing ID
             self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
-            self._log.writer.keep_payloads(config.output.payloads)
+            self._writer = self._log.writer
+            self._writer.keep_payloads(config.output.payloads)
+            self._check_folder(ids)
         except BaseException:
             self._storage.close()
             raise
         # From now on, reads report separately, because they succeed while commits wait for a full store.
         self._reads = StoreWait(f"the reader of matched output {slot}")
-        self._writer = self._log.writer
         # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
@@ -167,7 +174,7 @@ class OutputWriter:
         self._refused: list[NotStored] = []
         self._space = StoreWait(f"matched output {slot}")
         self._errors = 0
-        self._full = False
+        self._full = self._is_sealing = self._holds_space = False
         self._state = OutputState(0, 0, 0, 0, False, 0)
         newest_s = max(
             (one.time_last_us / 1e6 for one in self._writer.log.manifest.segments.values()), default=math.inf
@@ -185,6 +192,26 @@ class OutputWriter:
         ]
         for thread in self._threads:
             thread.start()
+
+    def _check_folder(self, ids: list[str]) -> None:
+        """Report a local folder that does not continue the log which this data directory wrote to this output.path."""
+        log, prefix = self._writer.log, f"output-{zlib.crc32(str(self._config.path).encode()):08x}-"
+        self._record = self._directory / f"{prefix}{log.slot}"
+        identity, end = read_record(self._record) or (0, 0)
+        is_other = log.term == 1 or (ids and identity not in [zlib.crc32(one.encode()) for one in ids])
+        if is_lost := self._scrubber and identity and (is_other or log.manifest.next < end):
+            text = "was removed, emptied or replaced: its earlier rows are missing; check that its volume is mounted"
+            report_damage(self._directory, str(log.disk), text)
+            log.record_drop(time.time_ns() // 1000)
+        records = recorded_files(self._directory, "output-*")
+        delete_records(*(one for one in records if is_lost or not one.name.startswith(prefix)))
+        self._record_folder()
+
+    def _record_folder(self) -> None:
+        with suppress(OSError):  # a record may be behind
+            if self._scrubber and (ids := log_ids(self._storage.disk)):
+                with open(open_record(self._record), "wb") as file:
+                    file.write(CommitRecord(zlib.crc32(ids[0].encode()), self._writer.log.manifest.next).encode())
 
     def marks(self) -> OutputMarks:
         """Return the last sequence number written for each publisher, across the logs of all exit points."""
@@ -260,6 +287,8 @@ class OutputWriter:
         self._refused.append(NotStored(append.number, dropped, reason, ends))
 
     def _append(self, batch: list[AppendOutput]) -> None:
+        if self._holds_space:  # or write-ahead files, which never expire, would take all that retention frees
+            raise OSError(errno.ENOSPC, "No space left on device")
         self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
         self._number = batch[-1].number
         self._full = False
@@ -331,6 +360,7 @@ class OutputWriter:
                 elif is_disk_full(error):
                     self._full = True
                     log.warning("matched output: %s; trying again in %g s", error, FULL_S)
+                    self._free_space()
                 else:
                     raise
                 self._errors += 1
@@ -342,11 +372,32 @@ class OutputWriter:
             if stopping:
                 return
 
+    def _free_space(self) -> None:
+        """Let sinks read what is sealed, and apply retention. If sealing has failed, it gets the freed space first."""
+        self._answer(list(self._cuts), is_partial=True)
+        held, self._holds_space = self._holds_space, self._is_sealing
+        try:
+            self._holds_space &= self._writer.tidying.free(self._time_s()) or held
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+
+    def _answer(self, cuts: list[CutOutput], *, is_partial: bool = False) -> None:
+        for cut in cuts:
+            if is_partial and len(slots_in(self._storage.disk)) > 1:
+                newest = max(self._writer.log.manifest.segments.values(), key=lambda one: one.last, default=None)
+                if newest is None or newest.epoch_last != cut.epoch:
+                    continue  # an unsealed row may be of an earlier epoch, and have successors in another log
+            self._emit(OutputCut(cut.token, self._ends(cut.slots), is_partial))
+            with suppress(ValueError):
+                self._cuts.remove(cut)
+
     def _seal_step(self, asked: bool, stopping: bool) -> None:
         # The cuts are copied before the rotation. One that arrives later may cover rows in the new file, and has to
         # wait for the next step.
         now_s, cuts = time.monotonic(), list(self._cuts)
-        if self._owed:  # they were delivered before the cut's request, so the cut must contain them
+        if self._owed:  # they were delivered before the cut's request, so a whole cut must contain them
+            self._answer(cuts, is_partial=True)
             cuts = []
         size = self._writer.open_bytes
         old = now_s - self._rotated_s >= self._config.commit_age_s
@@ -354,7 +405,8 @@ class OutputWriter:
         # While object storage is unreachable, no write-ahead file can be converted to Parquet. Starting a new file for
         # each cut would then only create many small files.
         due = asked or stopping or old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
-        is_scrub_due = now_s - self._scrubbed_s >= TIDY_S
+        is_scrub_due = self._scrubber is not None and now_s - self._scrubbed_s >= TIDY_S
+        self._is_sealing = True
         if self._scrubber is not None and (due or is_scrub_due):
             self._writer.log.repair()
         full = self._rotate() if due else None
@@ -366,18 +418,18 @@ class OutputWriter:
         sealed = self._writer.seal_all(self._yield_and_rotate)
         if full is not None:
             raise full
-        self._full = self._full and not sealed
+        self._is_sealing = self._holds_space = False
+        if sealed:
+            self._full = False
+            self._record_folder()
         # Without a rotation, the rows of a cut may still be in the open file.
-        for cut in cuts if due else ():
-            self._emit(OutputCut(cut.token, self._ends(cut.slots)))
-            with suppress(ValueError):
-                self._cuts.remove(cut)
+        self._answer(cuts if due else [])
         if asked or stopping:
             self._writer.tidying.finish()  # before the confirmation, after which the process may be killed
         if asked:
             self._confirm_sealed()
         if not (stopping or self._is_leaving):
-            if sealed or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
+            if sealed or is_scrub_due or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
                 self._tidied_s = now_s
                 self._tidy()
             self._adopt_left()
@@ -386,10 +438,13 @@ class OutputWriter:
 
     def _scrub(self, now_s: float) -> None:
         self._scrubbed_s = now_s
-        for path, text in self._scrubber.step(self._writer.log.manifest, now_s) if self._scrubber else ():
-            if (path, text) not in self._reported:  # or a report that the operator has deleted would return at once
-                self._reported.add((path, text))
-                report_damage(self._directory, f"{self._storage.disk}/{path}", text)
+        try:
+            for path, text in self._scrubber.step(self._writer.log.manifest, now_s) if self._scrubber else ():
+                if (path, text) not in self._reported:  # or a report that the operator has deleted would return at once
+                    self._reported.add((path, text))
+                    report_damage(self._directory, f"{self._storage.disk}/{path}", text)
+        except (OSError, OutputError) as error:
+            log.warning("matched output: the check for damaged files has failed, and will be repeated: %s", error)
 
     def _ends(self, active: tuple[int, ...]) -> dict[int, int] | None:
         """Return where this log ends and, if `active` is given, where the logs of all other slots end.

@@ -14,13 +14,13 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
 from actors.storage.checked_database import CheckedDatabase
 from actors.storage.checksums import Findings, Layout, Table, put
-from actors.storage.commit_records import delete_records, record_content
+from actors.storage.commit_records import delete_records, record_content, recorded_files
 from actors.storage.damage import read_checked
 from actors.storage.database import StoreError, store_errors
 from cluster.coordinator.operations import HISTORY
@@ -111,7 +111,7 @@ def _remove(path: Path) -> None:
             pass  # not a database, so no process has it open
         finally:
             database.close()
-    delete_records(path, path.with_name(AUTOSCALER_FILE))
+    delete_records(path, path.with_name(AUTOSCALER_FILE), *recorded_files(path.parent, "output-*"))
     for old in (f"{path.name}.rebuilt", f"{path.name}-journal", f"{path.name}-wal", path.name):
         path.with_name(old).unlink(missing_ok=True)
 
@@ -145,6 +145,8 @@ class CoordinatorStore(AutoscalerFile):
                 _remove(path)
                 self._autoscaler_path.unlink(missing_ok=True)
         self._file = CheckedDatabase(path, LAYOUT, timeout_s=1.0)
+        with store_errors(path), self._file.lock:  # cached, because a hung write would hold the lock
+            self._actors: dict[str, str] = dict(self._database.execute("SELECT process, actor FROM actors"))
 
     @property
     def _database(self) -> sqlite3.Connection:
@@ -180,14 +182,10 @@ class CoordinatorStore(AutoscalerFile):
             with self._file.transaction():
                 yield
 
-    def _execute(self, sql: str, *values: object) -> Any:
-        """Execute one query and return its first row, or None."""
-        with store_errors(self._path), self._file.lock:
-            return self._database.execute(sql, values).fetchone()
-
     def last_incarnation(self) -> tuple[int, int]:
         """Return the restart number (incarnation) and port of the previous coordinator, or (0, 0) if there was none."""
-        row = self._execute("SELECT number, port FROM lives ORDER BY number DESC LIMIT 1")
+        with store_errors(self._path), self._file.lock:
+            row = self._database.execute("SELECT number, port FROM lives ORDER BY number DESC LIMIT 1").fetchone()
         return (0, 0) if row is None else (int(row[0]), int(row[1]))
 
     def begin_incarnation(self, number: int, port: int) -> None:
@@ -203,11 +201,11 @@ class CoordinatorStore(AutoscalerFile):
         """
         with self._transaction():
             put(self._database, _ACTORS, [(process, actor)])
+        self._actors[process] = actor
 
     def actor_of(self, process: str) -> str | None:
-        """Return a broker process's recorded Ray actor name, or None if it has the default one. Raises StoreError."""
-        row = self._execute("SELECT actor FROM actors WHERE process = ?", process)
-        return None if row is None else str(row[0])
+        """Return a broker process's recorded Ray actor name, or None if it has the default one."""
+        return self._actors.get(process)
 
     def close(self) -> None:
         self._file.close()

@@ -14,6 +14,8 @@ SESSION_PREFIX = "_sink/"
 """A sink's client id is `USER/_sink/NAME`."""
 SESSION_VARIABLE = "sink_session"
 """The context variable that marks a sink's durable session. It is a random id, because session numbers can repeat."""
+OUTPUT_VARIABLE = "sink_output"
+"""The context variable with a checksum of the `output.path` that the sink has last used. A restore deletes it."""
 SINKS_MAX = 100
 DESTINATIONS = ("webhook", "apprise", "postgres", "kafka")
 REFUSING_STATUSES = (400, 413, 422)

@@ -297,7 +297,7 @@ class ConnectionPoint:
 
         # Exit points: send the acknowledgements that were waiting for space in the clients' queues.
         parts.run_tokens.flush()
-        self._client_names.flush(self._out, parts.replays.queues)
+        self._client_names.flush(self._out, parts.replays.queues, parts.replays.queue_changes)
         if parts.validity.searches.busy:
             self._out.append(Again())
 

@@ -77,7 +77,7 @@ class Cuts:
                 cut.received = progress
             if all(progress[stream][0] >= end for stream, (_, end) in cut.received.items()):
                 cut.is_released = True
-                instructions.append(CutOutput(cut.token, cut.slots))
+                instructions.append(CutOutput(cut.token, cut.slots, cut.request.epoch))
         return instructions
 
     def committed(self, event: OutputCut) -> list[Instruction]:
@@ -87,6 +87,6 @@ class Cuts:
                 del self.pending[slot]
                 if event.offsets is None:
                     break
-                done = CutDone(cut.request.epoch, cut.request.number, event.offsets)
+                done = CutDone(cut.request.epoch, cut.request.number, event.offsets, event.is_partial)
                 return [Send(Peer(CONNECTION_POINT, slot), done)]
         return []

@@ -233,6 +233,7 @@ class OutputCut(NamedTuple):
     token: int
     offsets: Offsets | None
     """Where the committed logs end, or None if the log of a removed exit point is not committed yet."""
+    is_partial: bool = False
 
 
 class PastRead(NamedTuple):

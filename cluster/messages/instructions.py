@@ -224,6 +224,7 @@ class CutOutput(NamedTuple):
     token: int
     slots: tuple[int, ...]
     """The current exit points if the logs of all other slots must be committed too, otherwise empty."""
+    epoch: int = 0
 
 
 class ReadPast(NamedTuple):

@@ -41,6 +41,8 @@ class CutDone(Message, frozen=True, array_like=True, tag=152, gc=False):
     epoch: int
     number: int
     offsets: Offsets
+    is_partial: bool = False
+    """Whether later rows wait for disk space. A subscription may read up to `offsets`, but cannot go live there."""
 
 
 PastMessage = Cut | CutBarrier | CutDone

@@ -1,6 +1,6 @@
 """Replaces a local log's damaged, missing or outdated manifest with one that lists the segments on disk.
 
-Of two segments with common offsets, the later one is the result of a compaction or of a repeated seal, so it is listed.
+Of two segments with common offsets, the later one is from a compaction or a repeated seal, and is listed if sound.
 The other one is renamed, like an unreadable one: nothing is deleted. Checksums come from the readable lines of the old
 manifest, and otherwise from the files as they are.
 """
@@ -8,6 +8,7 @@ manifest, and otherwise from the files as they are.
 from __future__ import annotations
 
 import time
+import zlib
 from contextlib import suppress
 
 from cluster.output.continuity import check_manifest, segment_files
@@ -54,12 +55,17 @@ def _rebuild(disk: LocalDisk, slot: int) -> None:
     term = max(extent.term, int(name.split("-")[1]) if name else 0, *(one.term for one in files.values()))
     write_whole(disk, folder, DAMAGED + (name or manifest_name(term, 0)), data)
     listed: list[Segment] = []
-    for path in sorted(files, key=lambda path: (files[path].term, files[path].number), reverse=True):
-        with suppress(pa.ArrowException, OSError):
-            new = old.segments.get(path) or describe_segment(path, disk.read(path))
+    bad = {path for path in files.keys() & old.segments if zlib.crc32(disk.read(path)) != old.segments[path].checksum}
+    for path in sorted(files, key=lambda path: (path not in bad, files[path].term, files[path].number), reverse=True):
+        content = b"" if path in old.segments else disk.read(path)
+        try:
+            new = old.segments.get(path) or describe_segment(path, content)
             if not any(one.date == new.date and one.first <= new.last and new.first <= one.last for one in listed):
                 listed.append(new)
                 continue
+        except (pa.ArrowException, OSError) as error:
+            if isinstance(error, MemoryError):  # like a failed read, it is no proof of damage
+                raise
         disk.rename(path, path.replace("/", f"/_{DAMAGED}"))
     now_us, end = time.time_ns() // 1000, max(extent.sealed, old.next, *(one.last + 1 for one in listed))
     first = min((one.first for one in listed), default=end)

@@ -17,24 +17,29 @@ from cluster.output.decoding import checked_bytes
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.extent import read_extent
-from cluster.output.manifest import DAMAGED, Manifest, Segment, read_newest, slot_folder, slots_in
+from cluster.output.manifest import DAMAGED, Manifest, read_newest, slot_folder, slots_in
 
 STEP_BYTES = 16 << 20
 AGAIN_S = 86_400.0
+OTHERS_S = 60.0
+_RETRY = -1.0
 
 
 class Scrubber:
-    """Checks the log of one exit point, and the logs that have no writer."""
+    """Checks the log of one exit point, and every OTHERS_S those without a writer, if it is the lowest one."""
 
     def __init__(self, disk: LocalDisk) -> None:
-        self._disk = disk
-        self._verified: dict[str, tuple[int, float]] = {}
-        """By path, the file's modification time when it was last read, and when to read it again."""
+        self._disk, self._others_s = disk, -math.inf
+        self._verified: dict[int, dict[str, tuple[int, float]]] = {}
+        """By slot and path, the file's modification time when it was last read, and when to read it again."""
 
     def step(self, own: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
         """Yield the path of each damaged file, with the effect and the next step. Findings may be repeated."""
         disk, manifests = self._disk, [own]
-        for slot in slots_in(disk):
+        if is_due := now_s - self._others_s >= OTHERS_S:
+            self._others_s = now_s
+        slots = slots_in(disk) if is_due else []
+        for slot in () if any(left_behind(disk, one) for one in slots if one < own.slot) else slots:
             extent = read_extent(disk, disk, slot)
             if slot != own.slot and not left_behind(disk, slot):
                 try:
@@ -46,7 +51,7 @@ class Scrubber:
                     yield slot_folder(slot), f"is damaged: {error.reason.replace(REMEDY, 'a restart rebuilds it')}"
         for manifest in manifests:
             yield from self._kept_files(manifest)
-        yield from self._segments([one for manifest in manifests for one in manifest.segments.values()], now_s)
+            yield from self._segments(manifest, now_s)
 
     def _kept_files(self, manifest: Manifest) -> Iterator[tuple[str, str]]:
         """Describe the files that were set aside, possibly by a command that could not report them."""
@@ -58,23 +63,29 @@ class Scrubber:
                 advice = f"run `kittiwake output verify`, and then delete its copy {name}"
                 yield f"{folder}/{name.removeprefix(DAMAGED)}", f"was damaged, missing or outdated: {effect}; {advice}"
 
-    def _segments(self, segments: list[Segment], now_s: float) -> Iterator[tuple[str, str]]:
-        former, self._verified, budget = self._verified, {}, STEP_BYTES
-        for one in sorted(segments, key=lambda one: -one.time_last_us):
+    def _segments(self, manifest: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
+        former, budget = self._verified.get(manifest.slot, {}), STEP_BYTES
+        verified = self._verified[manifest.slot] = {path: former[path] for path in former.keys() & manifest.segments}
+        for one in sorted(manifest.segments.values(), key=lambda one: -one.time_last_us):
             try:
                 stat = (self._disk.root / one.path).stat()
                 modified_ns, size = stat.st_mtime_ns, stat.st_size
             except OSError:
                 modified_ns = size = -1
             known = modified_ns if size == one.bytes else 0, -math.inf
-            known_ns, due_s = self._verified[one.path] = former.get(one.path, known)
+            known_ns, due_s = verified.setdefault(one.path, known)
             if known_ns == modified_ns and (now_s < due_s or budget <= 0):
                 continue
-            self._verified[one.path] = modified_ns, now_s + AGAIN_S
+            verified[one.path] = modified_ns, now_s + AGAIN_S
             budget -= size
             try:
                 checked_bytes(self._disk, one)
-            except (OutputError, OSError):
+            except (OutputError, FileNotFoundError):
                 if one.path in read_newest(self._disk, one.slot).segments:  # or another process has compacted it
                     rows = f"{one.rows:,} rows from {iso_text(one.time_first_us)} to {iso_text(one.time_last_us)}"
                     yield one.path, f"is damaged or missing: readers lack {rows}; copy the file from a backup"
+            except OSError as error:  # it may pass, so it is reported only if the next step fails too
+                if due_s == _RETRY:
+                    yield one.path, f"cannot be read: {error.strerror}"
+                else:
+                    verified[one.path] = 0, _RETRY

@@ -457,10 +457,10 @@ class SlotWriter:
                 self._marks_file.cut(position)
             raise
         if position > REWRITE_BYTES + 4 * 40 * len(self._marks):
-            self._marks_file.close()
-            before = self._marks_path
-            self._marks_file, self._marks_path = self._begin_marks()
-            self._local.remove(before)
+            before, path = self._marks_file, self._marks_path
+            self._marks_file, self._marks_path = self._begin_marks()  # on a full disk, the old file stays in use
+            before.close()
+            self._local.remove(path)
 
     def _begin_marks(self) -> tuple[File, str]:
         return self._begin("marks", encode_record(_marks(self._marks, self._marks.upto)))

@@ -24,7 +24,7 @@ import pyarrow as pa
 from cluster.output.continuity import segment_named
 from cluster.output.decoding import measure, read_batches
 from cluster.output.errors import ObjectStorageError, OutputError
-from cluster.output.manifest import Change, Segment, read_newest
+from cluster.output.manifest import Change, Manifest, Segment, read_newest
 from cluster.output.segments import ROW_GROUP
 from cluster.output.slot_log import SlotLog
 
@@ -60,6 +60,16 @@ class TidySettings:
     """Segments are merged until their row count reaches this."""
     budget_bytes: int | None = None
     """Like `bytes`, but it never deletes a segment with rows that a release without this limit has written."""
+
+    def expired(self, manifest: Manifest, now_s: float, also: Callable[[Segment, int], bool]) -> Iterator[Segment]:
+        """Yield the segments that retention deletes. `also` is a further test, given the log's remaining bytes."""
+        total = sum(one.bytes for one in manifest.segments.values())
+        for one in sorted(manifest.segments.values(), key=lambda one: (one.first, one.path)):
+            old = self.age_s is not None and one.time_last_us < (now_s - self.age_s) * 1e6
+            if not (old or (self.bytes is not None and total > self.bytes) or also(one, total)):
+                return
+            yield one
+            total -= one.bytes
 
 
 class _UnreadableError(Exception):
@@ -113,7 +123,7 @@ class Tidying:
             keep_alive: Called between the requests to the disk, which can add up to many seconds on object storage.
         """
         self._log.publish()
-        self._sweep(math.inf, keep_alive)
+        self._sweep(0, keep_alive)
         if self._going:
             # A commit that failed may have reached the manifest's file. Its segment is left to the next writer.
             listed = read_newest(self._log.disk, self._log.slot).segments
@@ -122,6 +132,12 @@ class Tidying:
                     keep_alive()
                     self._log.disk.remove(path)
             self._going = deque(one for one in self._going if one[1] in listed)
+
+    def free(self, now_s: float) -> bool:
+        """Delete replaced and expired files at once, on a full disk. Return whether there were any. Raises OSError."""
+        going = self.going
+        self.finish()
+        return self._expire(now_s, is_full=True) or self.going < going
 
     @property
     def going(self) -> int:
@@ -151,22 +167,16 @@ class Tidying:
             own = [path for path, one in found.items() if one and one.slot == slot and one.term <= term]
             self._delete_later([path for path in own if path not in known], now_s)
 
-    def _expire(self, now_s: float) -> bool:
-        settings, manifest = self._settings, self._log.manifest
-        segments = sorted(manifest.segments.values(), key=lambda one: (one.first, one.path))
-        total = sum(one.bytes for one in segments)
-        gone: list[Segment] = []
-        for one in segments:
-            old = settings.age_s is not None and one.time_last_us < (now_s - settings.age_s) * 1e6
-            many = settings.bytes is not None and total > settings.bytes
-            if not (old or many or self._exceeds_budget(one, total)):
-                break
-            gone.append(one)
-            total -= one.bytes
+    def _expire(self, now_s: float, *, is_full: bool = False) -> bool:
+        manifest = self._log.manifest
+        gone = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
         if not gone:
             return False
         first = max(manifest.first, *(one.last + 1 for one in gone))
         paths = [one.path for one in gone]
+        # The commit needs the files' space. If it fails, readers report the same gap, and they expire again.
+        for path in paths if is_full else ():
+            self._log.disk.remove(path)
         self._log.commit(Change(why="expire", first=first, next=manifest.next, removed=paths))
         self._delete_later(paths, now_s)
         self.expired += len(gone)

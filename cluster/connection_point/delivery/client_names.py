@@ -24,6 +24,7 @@ class ClientNames:
         self._new: list[tuple[int, str]] = []
         self._ended: list[int] = []
         self._queues: frozenset[int] = frozenset()
+        self._changes = 0
 
     def name(self, client: int, client_id: str) -> None:
         """Register the id of a client that opens a subscription."""
@@ -48,18 +49,18 @@ class ClientNames:
         """Stop sending to an exit point until the link (lane) to it is up again."""
         self._exit_points.discard(peer)
 
-    def flush(self, out: list[Instruction], queues: frozenset[int] = frozenset()) -> None:
+    def flush(self, out: list[Instruction], queues: Iterable[int] = (), changes: int = 0) -> None:
         """Send the ids that were registered or unregistered since the last call to all exit points.
 
         Args:
-            queues: The ids of the subscriptions that use the output as their queue. They are sent if they have changed.
+            queues: The ids of the subscriptions that use the output as their queue. They are sent if `changes` is new.
         """
         if self._new or self._ended:
             self._send(sorted(self._exit_points), self._new, self._ended, out)
             self._new, self._ended = [], []
-        if queues is not self._queues and (queues or self._queues):
-            self._queues = queues
-            out += [Send(peer, NameClients([], [], queues)) for peer in sorted(self._exit_points)]
+        if changes != self._changes:
+            self._queues, self._changes = frozenset(queues), changes
+            out += [Send(peer, NameClients([], [], self._queues)) for peer in sorted(self._exit_points)]
 
     def _send(
         self, peers: Iterable[Peer], names: list[tuple[int, str]], ended: list[int], out: list[Instruction]

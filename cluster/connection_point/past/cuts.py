@@ -22,6 +22,7 @@ class CutRequests:
         self._request: Cut | None = None
         self._unanswered: set[int] = set()
         self._offsets: Offsets = {}
+        self.is_partial = False
         self.sent_ms = 0
         self.time_us = 0
         """When the latest cut was requested, in microseconds since 1970."""
@@ -35,7 +36,7 @@ class CutRequests:
         view = self._membership.view
         assert view is not None, "a cut before a view"
         self._number += 1
-        self._request = Cut(view.epoch, self._number)
+        self._request, self.is_partial = Cut(view.epoch, self._number), False
         self._unanswered, self._offsets, self.time_us = set(view.exit_points), {}, self._clock.time_us
         self._send(self._request)
 
@@ -57,6 +58,7 @@ class CutRequests:
             return None
         self._unanswered.remove(slot)
         self._offsets |= done.offsets
+        self.is_partial |= done.is_partial
         if self._unanswered:
             return None
         self._request = None

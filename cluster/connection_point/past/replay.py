@@ -132,7 +132,7 @@ class Replay:
     """When the subscription last took part in a cut."""
     end: Offsets | None = None
     """The cut up to which the subscription is reading."""
-    end_us: int = 0
+    end_us: int | None = 0  # None if the cut is partial
     ahead: Cursor | None = None
     """Where the next read starts; None once the reads have reached `end`."""
     read_ms: int | None = 0

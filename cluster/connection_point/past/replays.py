@@ -116,7 +116,8 @@ class Replays:
         """The subscriptions that may be able to deliver something, in the order of their turns."""
         self._reading: dict[int, Replay] = {}
         self._finished = FinishedLog()
-        self.queues: frozenset[int] = frozenset()
+        self.queue_changes = 0
+        self.queues: set[int] = set()
         """The ids of the durable subscriptions, whose rows the exit points must not drop on a full disk."""
 
     def gauges(self) -> dict[str, int]:
@@ -199,7 +200,8 @@ class Replays:
             self._ready.pop(replay, None)
             replay.erase()
             if session.durable is not None:
-                self.queues -= {subscription_id(session.key, number)}
+                self.queues.discard(subscription_id(session.key, number))
+                self.queue_changes += 1
 
     def forget(self, session: Session) -> None:
         """Stop all subscriptions of a session that has ended."""
@@ -221,7 +223,8 @@ class Replays:
         session.subscriptions.replays[replay.number] = replay
         self._sessions[replay] = session
         if session.durable is not None:
-            self.queues |= {subscription_id(session.key, replay.number)}
+            self.queues.add(subscription_id(session.key, replay.number))
+            self.queue_changes += 1
 
     # Durable sessions -------------------------------------------------------------------------------------------------
 
@@ -339,7 +342,12 @@ class Replays:
         for replay in [one for one in self._sessions if one.is_cutting]:
             replay.is_cutting = False
             self._ready[replay] = None
-            if replay.is_live and replay.backlog is not None:
+            if self._cuts.is_partial:
+                # A rule needs the rows of all logs in the order of time, and only durable sessions lose no row.
+                is_ordered = len(end) == 1 or replay.number not in self._sessions[replay].folds
+                if replay.journal is not None and replay.is_accepted and is_ordered and not replay.is_live:
+                    replay.end, replay.end_us, replay.ahead = end, None, replay.cursor
+            elif replay.is_live and replay.backlog is not None:
                 replay.backlog.append(_at_cut(replay.cursor, end, self._cuts.time_us))
             else:
                 replay.end, replay.end_us, replay.ahead = end, self._cuts.time_us, replay.cursor
@@ -399,7 +407,8 @@ class Replays:
         cursor = replace(cursor, offsets=read.offsets, time_us=max(cursor.time_us, read.time_us), missing_us=missing_us)
         is_last = read.offsets == replay.end
         replay.ahead = None if is_last else cursor
-        replay.rows.append(_at_cut(cursor, read.offsets, replay.end_us) if is_last else Checkpoint(cursor, False))
+        end_us = replay.end_us if is_last else None
+        replay.rows.append(Checkpoint(cursor, False) if end_us is None else _at_cut(cursor, read.offsets, end_us))
         self._ready[replay] = None
 
     def _skip(self, session: Session, replay: Replay, end_us: int, cause: str) -> bool:
@@ -481,6 +490,8 @@ class Replays:
             if replay.is_live:  # otherwise the backlog may still repeat publications from below the cut
                 self._finished.apply(replay, cursor.time_us)
             replay.end, replay.is_live = None, replay.backlog is not None
+        elif cursor.offsets == replay.end:  # a partial cut
+            replay.end = None
         replay.cursor = cursor
         replay.save()
         self._feeding.send_cursor(session, replay)

@@ -128,7 +128,7 @@ def test_no_room_is_told_to_those_who_asked_and_to_nobody_else(tmp_path: Path, m
 
 
 @pytest.mark.full
-def test_only_the_owed_runs_of_a_batch_wait_for_space_and_a_cut_waits_for_them(tmp_path, monkeypatch):
+def test_only_the_owed_runs_of_a_batch_wait_for_space_and_a_cut_is_partial_without_them(tmp_path, monkeypatch):
     events, (run,), (hits,) = [], matched(1).runs, matched(1).hits
     runs = [replace(run, publisher=name, count=1) for name in "abc"]
     batch = replace(matched(1), runs=runs, hits=[replace(hits, numbers=pack(UINT32, [5, 6, 5]))])
@@ -137,9 +137,10 @@ def test_only_the_owed_runs_of_a_batch_wait_for_space_and_a_cut_waits_for_them(t
         writer.perform(AppendOutput(1, batch, False, frozenset({subscription_id(7, 6)})))
         writer.perform(CutOutput(9, ()))
         assert [(one.rows, one.owed) for one in writer.flush()] == [(2, (("b", 1, 1),))]
-        asyncio.run(until(lambda: events))  # the sealing thread has made a step
+        asyncio.run(until(lambda: OutputCut(9, {0: 0}, is_partial=True) in events))
         monkeypatch.undo()
         writer.flush()
+        writer.perform(CutOutput(9, ()))
         asyncio.run(until(lambda: Stored(1) in events and OutputCut(9, {0: 1}) in events))
     assert [attributes_of(row) for row in rows_in(tmp_path / "output")] == [{"n": 2}]
 

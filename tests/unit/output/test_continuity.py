@@ -113,6 +113,23 @@ def test_a_rebuild_keeps_replaced_and_unreadable_segments_and_records_the_gap(di
     assert writer.log.manifest.lost_us
 
 
+def test_a_rebuild_prefers_sound_inputs_to_a_damaged_merge(disk):
+    (writer := seal(seal(start(disk)))).tidying.step(0, everything=True)
+    harm(disk.root / min(writer.log.manifest.segments), "flipped")
+    manifest_in(disk).write_bytes(manifest_in(disk).read_bytes() + b"bad\n")
+    repair_manifest(disk, 0)
+    assert numbers(disk) == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_failed_read_is_no_damage(disk, monkeypatch):
+    manifest, scrubber, read = seal(start(disk)).log.manifest, Scrubber(disk), disk.read
+    monkeypatch.setattr(disk, "read", lambda path: read("" if path.endswith("parquet") else path))
+    assert [[text[:14] for _, text in scrubber.step(manifest, 0)] for _ in range(2)] == [[], ["cannot be read"]]
+    manifest_in(disk).unlink()
+    with pytest.raises(IsADirectoryError):
+        repair_manifest(disk, 0)
+
+
 def harm(path: Path, how: str) -> None:
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
@@ -164,7 +181,7 @@ def test_a_step_reads_a_bounded_amount_and_covers_logs_without_a_writer(disk, mo
     seal(seal(start(disk))).close()
     harm(min(disk.root.glob("date=*/*")), "flipped")
     scrubber = Scrubber(disk)
-    assert [len(list(scrubber.step(Manifest(slot=1), 0))) for _ in range(3)] == [0, 1, 0]
+    assert [len(list(scrubber.step(Manifest(slot=1), 60 * n))) for n in range(3)] == [0, 1, 0]
 
 
 def test_a_remote_log_continues_once_its_manifest_is_back(disk):

@@ -2,24 +2,35 @@
 
 import asyncio
 import errno
+import secrets
+import shutil
 from types import SimpleNamespace
 
 import pytest
 
+from actors.backup.making import make_backup
+from actors.backup.restoring import restore_backup
 from actors.sinks import consumer
+from actors.storage.output_writer import OutputWriter
+from actors.storage.session_stores import delete_sessions
+from actors.storage.store import CoordinatorStore, store_path
 from cluster import OverloadedError, connect
 from cluster.messages import EXIT_POINT
-from cluster.output.disk import _LocalFile
+from cluster.output.disk import LocalDisk, _LocalFile
+from cluster.output.manifest import read_newest
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation, simulated
+from tests.support.disks import filled, tmpfs
 from tests.support.sinks import Receiver, numbered, publish, running
 from tests.support.waiting import until
 
 
-def broker_for(receiver, directory):
+def broker_for(receiver, directory, **output):
     limits = {"durable": {"queue_messages": 20}, "flow": {"queue_messages": 20}}
     sinks = {"a": {"filter": "exists n", "webhook": {"url": receiver.url}}}
-    return edge_broker(directory, sinks=sinks, output={"path": "output", "all": True, "segment_age_s": 0.05}, **limits)
+    return edge_broker(
+        directory, sinks=sinks, output={"path": "output", "all": True, "segment_age_s": 0.05} | output, **limits
+    )
 
 
 def faults(broker):
@@ -79,6 +90,67 @@ async def test_a_damaged_backlog_is_named_and_its_gap_has_times(tmp_path):
             await until(lambda: path.name in faults(broker) and "may lack readings from 20" in faults(broker))
             assert "sink a found a possible gap" in faults(broker)
             assert 59 not in receiver.numbers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("freed_by", ["age", "a restart"])
+@conversation
+async def test_an_output_that_fills_its_disk_is_drained_and_then_freed(tmp_path, monkeypatch, freed_by):
+    (output := tmp_path / "output").mkdir()
+    with tmpfs(output, 1):
+        async with Receiver(lambda _: 503) as receiver:
+            async with broker_for(receiver, tmp_path, retention_age_s=3600) as broker, running(broker, "a"):
+                count = 0
+                while "waiting for space" not in faults(broker):
+                    sent = asyncio.create_task(publish(broker, [{"n": count, "v": secrets.token_hex(4000)}]))
+                    await until(lambda sent=sent: sent.done() or "waiting for space" in faults(broker))
+                    if (count := count + 1) in (30, 60, 80):  # sealing needs space too, so it must keep up
+                        await until(lambda count=count: read_newest(LocalDisk(output), 0).next >= count)
+                receiver.respond = lambda _: 200
+                await until(lambda: receiver.numbers[:41] == list(range(41)))  # beyond its queue
+                if freed_by == "age":
+                    monkeypatch.setattr(OutputWriter, "_time_s", lambda _: 1e10)
+                    await asyncio.gather(sent, publish(broker, numbered(1, v="x" * 8000)))
+                    return
+                sent.cancel()
+            with filled(output):
+                async with broker_for(receiver, tmp_path, retention_bytes=100_000) as broker, running(broker, "a"):
+                    await publish(broker, [{"n": count}])
+                    await until(lambda: count in receiver.numbers)
+                    assert "damaged" not in faults(broker)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["removed", "older", "other log", "path", "fresh", "moved", "restore", "bare restore"])
+@conversation
+async def test_a_lost_output_folder_is_reported_also_by_an_idle_sink(tmp_path, how):
+    data, new, is_lost = tmp_path / "data", tmp_path / "new", how in ("removed", "older", "other log")
+    async with Receiver() as receiver:
+        for n in range(2):
+            async with broker_for(receiver, data) as broker, running(broker, "a") as sink:
+                await publish(broker, [{"m": n}])
+            shutil.copytree(data / "output", tmp_path / f"copy{n}")
+        if how == "fresh":
+            delete_sessions(broker.config)
+        if "restore" in how:
+            make_backup(broker.config, None, tmp_path / "backup", with_output=how == "restore")
+            restore_backup(tmp_path / "backup", new)
+        else:
+            CoordinatorStore(store_path(data.rename(new)), fresh=how == "fresh").close()
+        if how in ("removed", "older", "fresh"):
+            shutil.rmtree(new / "output")
+        if how == "older":
+            (tmp_path / "copy0").rename(new / "output")
+        if how == "other log":
+            next(new.rglob("id-*")).rename(new / "output/_kittiwake/id-0")
+        async with (
+            broker_for(receiver, new, path=how if how == "path" else "output") as broker,
+            running(broker, "a") as sink,
+        ):
+            await until(lambda: not is_lost or (sink.progress.last_loss and "output was removed" in faults(broker)))
+            await publish(broker, numbered(1))
+            await until(lambda: sink.progress.delivered)
+            assert is_lost or not (list(new.glob("*.damaged-*")) or sink.progress.last_loss)
 
 
 @simulated
