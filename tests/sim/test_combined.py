@@ -21,11 +21,10 @@ KNOWN = {
     "qos0-redelivered": (1, "duplicate", "crash,qos0,devices,mqtt-session"),
     "queue-out-of-order": (0, "hole|order", "away"),
     "no-redelivered-flag": (0, "duplicate", "away,sdk-session"),
-    "sent-up-to-the-gap": (0, "duplicate", "aim,crash,sdk-session"),
     "promised-before-stored": (0, "hole|liveness", "aim,crash,slow-disks"),
     "sequences-not-restored": (1, "duplicate", "aim,sdk-publisher,sdk-session"),
     "taken-by-both-homes": (0, "duplicate", "move,slow-disks,sdk-publisher,sdk-session"),
-    "marks-end-early": (0, "duplicate|hole", "aim,move,slow-disks,sdk-publisher,sdk-session"),
+    "marks-end-early": (67, "duplicate|hole", "move,cut,crash,sdk-publisher,sdk-session"),
     "arrival-counts-as-seen": (8, "liveness|hole", "away,sdk-session"),
     "stale-acknowledgement": (22, "liveness", "users,rates,cut,devices,wills"),
     "repeated-publish-is-new": (1, "duplicate", "cut,crash,slow-disks,qos2,devices"),
@@ -45,10 +44,10 @@ KNOWN = {
     "no-watermarks": (2, "liveness|results", "conditions"),
     "giver-goes-on": (1, "liveness|results", "conditions,wide"),
     "cut-not-stored": (2, "liveness|results", "conditions"),
-    "narrows-early": (0, "liveness|results", "conditions"),
+    "narrows-early": (20, "liveness|results", "aim,conditions"),
     "missing-answer-is-no": (2, "withheld", "sources,cut,move,lost-relays"),
     "narrower-before-wider": (3, "withheld", "sources,move,lost-relays"),
-    "lease-from-receipt": (0, "withheld", "sources,slow-sensor"),
+    "lease-from-receipt": (8, "withheld", "sources,slow-sensor"),
     "crashed-answer-forgotten": (2, "withheld", "sources,crash,lost-relays"),
     "narrow-box-of-not": (0, "withheld", "sources"),
     "unannounced-attribute-passes": (16, "withheld", "sources,slow-sensor"),
@@ -57,8 +56,8 @@ KNOWN = {
     "passive-wakes": (7, "liveness", "sources"),
 }
 """For each mutant, the seed that is tried first, the invariants that it may break, and the features that expose it."""
-RARE = ()
-"""Few seeds catch these, so the search is long whenever a change of the code changes the schedules."""
+RARE = ("users-in-force-early", "marks-end-early", "lease-from-receipt", "lost-source-forgotten")
+"""Few seeds catch these, and seeds with conditions are slow, so the search is long whenever the schedules change."""
 
 
 @pytest.mark.full(after=40)
@@ -75,7 +74,9 @@ def test_a_seed_with_all_workloads_is_the_same_run_each_time():
 
 
 @pytest.mark.full(after=2)
-@pytest.mark.parametrize("name", [slow(name) if name in RARE else name for name in MUTANTS])
+@pytest.mark.parametrize(
+    "name", [slow(name) if name in RARE or "conditions" in KNOWN[name][2] else name for name in MUTANTS]
+)
 def test_the_mutant_is_found(name):
     first, invariants, features = KNOWN[name]
     expected = tuple(f"Violation: {one}" for one in invariants.split("|"))

@@ -132,16 +132,21 @@ class Conditions:
         if self._fails:
             self._fails = False
             self.network.loop.call_later(0.05, self._end_rule, own, division.folded)
-        else:
-            self._hand(own, division)
+            return
+        self._hand(own, division)
+        if self.run.has_faults and self.run.sometimes("aim", 0.2):
+            self._lose_writes(own, SLOW_DISK_S)
 
     def _end_rule(self, own, folded):
         """End a giver's rule after the cut, as a failed replay does. A crash loses that end, so it has no effect."""
+        self.run.note("the rule of a giver ends")
+        own._folds.end(folded.session, folded.number, {"code": "past", "reason": "", "limit": None})
+        self._lose_writes(own, 1.2)
+
+    def _lose_writes(self, own, seconds):
         for giver in [peer for peer, parts in self.network.parts().items() if parts.divisions is own]:
-            self.run.note(f"the rule of the giver at {giver} ends")
-            own._folds.end(folded.session, folded.number, {"code": "past", "reason": "", "limit": None})
-            self.network.stall(giver, 1.21)
-            self.network.loop.call_later(1.2, self.run.faults.crash, giver)
+            self.network.stall(giver, seconds + 0.001)
+            self.network.loop.call_later(seconds, self.run.faults.crash, giver)
 
     # Checks -------------------------------------------------------------------------------------------------------
 

@@ -114,12 +114,13 @@ class Faults:
         self.assembly.restart_coordinator()
         self.network.wake()
 
-    def _cut(self):
+    async def _cut(self):
+        """Break a connection. The last replies may be lost, and the broker may notice only later."""
         if socket := self.run.socket():
+            socket.latency_s, socket.was_lost, self.run.has_outages = None, True, True
+            await asyncio.sleep(self.rng.choice((0, 0.3, 1.5)))
             self.run.note(f"connection {socket.number} {socket.name} breaks")
-            self.run.has_outages = True
-            if self.rng.random() < 0.3:  # the broker notices only later
-                del self.network.sockets[socket.number]
+            if self.rng.random() < 0.3 and self.network.sockets.pop(socket.number, None):
                 self.network.loop.call_later(1, self.network.feed, socket.peer, ClientClosed(socket.number))
             socket.cut()
 

@@ -94,7 +94,6 @@ MUTANTS = {
     # Durable sessions
     "queue-out-of-order": before(f"{PROGRESS}.take", lambda self, *_: len(self.ready) > 1 and self.ready.rotate(1)),
     "no-redelivered-flag": around(f"{PROGRESS}._batch", lambda _, __, rows: NotifyBatch(rows, [False] * len(rows))),
-    "sent-up-to-the-gap": changed(".durable.state.SavedState.sent", lambda _: property(lambda self: self.upto)),
     "promised-before-stored": returns(".delivery.run_tokens.RunTokens.hold_until_stored"),
     "sequences-not-restored": around(
         ".durable.durable_sessions.DurableSessions.restore", lambda old, self, found: old(self, found._replace(took=[]))

@@ -59,7 +59,7 @@ class Sources:
 
     async def _slow(self):
         if (socket := self.run.socket("sensor")) and socket.latency_s == 0:
-            socket.latency_s = self.run.rng.choice((0.5, 2.5))
+            socket.latency_s = self.run.rng.choice((0.5, 2.5, 2.5))
             await asyncio.sleep(6)
             socket.latency_s = socket.latency_s and 0
 
@@ -95,7 +95,7 @@ class Sensor:
     def __init__(self, world, station):
         self._world, run = world, world.run
         self.run, self.station, self.name, rng = run, station, f"sensor-{station}", run.rng
-        self._options = {"others": rng.random() < 0.2, "detail": rng.random() < 0.4, "lease": rng.choice((1, 2, 10))}
+        self._options = {"others": rng.random() < 0.2, "detail": rng.random() < 0.4, "lease": rng.choice((1, 1, 2, 10))}
         self._has_b = rng.random() < 0.3
         self._topic = rng.choice(("sensor", "mqtt/1"))  # so that the other workloads do not want it
         self._range = self.source = None
