@@ -178,7 +178,7 @@ async def single_process_broker(
         stack.callback(lock.release)
         stack.callback(remove_run_file, config)
         if not fresh:
-            await asyncio.to_thread(replace_damaged_state, config.directory, config.output_folder)
+            await asyncio.to_thread(replace_damaged_state, config.directory)
         store = stack.enter_context(contextlib.closing(CoordinatorStore(store_path(config.directory), fresh=fresh)))
         if fresh:
             delete_sessions(config)

@@ -17,13 +17,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from actors.storage.checksums import Findings, Layout, examine, keep_totals, seal
-from actors.storage.commit_records import CommitRecord, open_record, read_record
+from actors.storage.commit_records import CommitRecord, open_record, read_record, record_path
 from actors.storage.damage import report_damage, set_aside
 from actors.storage.database import HEADER_BYTES, StoreError, connect, open_database, store_errors, transaction
 from actors.storage.full_disk import is_disk_full
 from cluster.helpers.files import stamp_of, sync_folder
 
-WATCH_S = 1.0
+WATCH_S, RETRY_S = 1.0, 30.0
 RECORD_NS = 10_000_000
 """Commits that follow a recorded one this closely are left to the next record, which `watch` writes at the latest."""
 
@@ -42,6 +42,7 @@ class CheckedDatabase:
         self._rebuilt = Path(f"{path}.rebuilt")
         self.lock = threading.RLock()
         self.damage, self.is_outdated = "", False
+        self._retry_s = 0.0
         self._closed = threading.Event()
         with store_errors(path):
             if self._rebuilt.exists():
@@ -59,16 +60,27 @@ class CheckedDatabase:
             # SQLite would take it for a new database, and delete its log.
             self._rebuild(None, record, "it is empty or torn" if path.exists() else "it is missing")
             return True
+        is_writable = True
+        if size:
+            with path.open("rb") as file:
+                is_writable = file.read(HEADER_BYTES)[18] <= 2  # the "write version", which no check of SQLite covers
         with contextlib.closing(connect(path, layout.format, timeout_s=self._timeout_s)) as database:
             found = examine(database, layout, record)
+            found.reason = found.reason or ("" if is_writable else "its header is altered")
             if found.reason:
                 try:
                     self._rebuild(database, record, found.reason)
                 except sqlite3.Error as error:
                     if not is_disk_full(error, path.parent):
                         raise
-                    database.close()  # an unattended gateway must start, and the kept file still has the rows
-                    self._rebuild(None, record, f"{found.reason}, and there was no space to copy its sound rows")
+                    others = (one for one in layout.tables if one not in layout.checked_on_read)
+                    if found.seal is None or not found.has_loss or found.incomplete or any(map(found.affects, others)):
+                        advice = (
+                            f"free {(size >> 20) + 1} MiB for its sound rows, or move it away to start without them"
+                        )
+                        raise StoreError(f"{path} is damaged ({found.reason}); {advice}") from error
+                    self._record = found.seal
+                    report_damage(path.parent, path.name, "has altered rows; their readings are lost")
                 return True
             self._record = found.seal or self._record
             return found.seal is not None and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
@@ -147,16 +159,22 @@ class CheckedDatabase:
         sync_folder(self._path.parent)
 
     def _stat(self) -> list[tuple[int, int, int]]:
-        return [stamp_of(Path(f"{self._path}{suffix}")) or (0, 0, 0) for suffix in ("", "-wal")]
+        """Return the time, size and inode of the file and its log. Any error but a missing file is raised."""
+        found = (one.stat() if one.exists() else None for one in (self._path, Path(f"{self._path}-wal")))
+        return [(one.st_mtime_ns, one.st_size, one.st_ino) if one else (0, 0, 0) for one in found]
 
     def watch(self) -> None:
         """Repair the file if another program has changed it, and sync the commit record."""
         reason = ""
         try:
             with self.lock:
-                if self._closed.is_set():
+                if self._closed.is_set() or time.monotonic() < self._retry_s:
                     return
                 if reason := self._outside_change():
+                    record = stamp_of(record_path(self._path))
+                    if record and record[2] != os.fstat(self._record_file.fileno()).st_ino:
+                        self.is_outdated = True  # the directory was moved, and this path is another broker's
+                        return
                     # The open connection still reads a deleted file, and has recent pages in its cache.
                     self.is_outdated |= self._rebuild(self.connection, self._record, reason).has_loss
                     self._record_file.close()
@@ -171,7 +189,7 @@ class CheckedDatabase:
                     os.fsync(self._record_file)
         except (OSError, sqlite3.Error, StoreError) as error:
             if reason:  # otherwise the disk is in trouble, which the next write reports
-                self.is_outdated = True
+                self.is_outdated, self._retry_s = True, time.monotonic() + RETRY_S
                 report_damage(self._path.parent, self._path.name, f"is damaged ({reason}), and not repaired: {error}")
 
     def _outside_change(self) -> str:
@@ -196,6 +214,7 @@ class CheckedDatabase:
 
     def close(self) -> None:
         with self.lock:
+            self._retry_s = 0.0
             self.watch()
             self._closed.set()
             self._record_file.close()

@@ -6,7 +6,7 @@ file's identity and number of commits, for the comparison with its commit record
 
 A file with checksums is *sealed*. Earlier releases can still write to it, and leave the checksums stale. They also
 create the index or table that sealing has renamed, so their use is recognised, and the file is sealed again. So is a
-file without a commit record, because `kittiwake restore` of any release edits the rows.
+file without a commit record, because `kittiwake restore` of any release edits some rows.
 """
 
 from __future__ import annotations
@@ -27,6 +27,9 @@ from actors.storage.database import is_damage, transaction
 
 ROWS_PER_STATEMENT = 64
 """Maximum number of rows in one INSERT statement."""
+SEALED_ROWS = 2000
+"""Rows per transaction of `seal`, whose log would otherwise need as much space as the database."""
+_EDITED_BY_RESTORE = ("sessions", "fold_records", "memory")
 
 Row = tuple[Any, ...]
 _encode = msgspec.msgpack.encode
@@ -109,6 +112,8 @@ class Layout:
     """Makes the sound rows of a damaged file consistent, and returns what may be lost."""
     decoders: dict[Table, Callable[[Row], object]]
     """Decode a row, which is the only check of one without a checksum."""
+    checked_on_read: Sequence[Table] = ()
+    """The tables whose owner skips altered rows itself."""
 
 
 def checksum(row: Row) -> int:
@@ -160,8 +165,6 @@ def schema_of(database: sqlite3.Connection) -> dict[str, str]:
 def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> None:
     """Accept all rows as they are, and compute their checksums. `layout.script` must just have run."""
     with transaction(database):
-        for statement in layout.renaming:
-            database.execute(statement)
         totals = record._asdict()
         for table in layout.tables:
             columns = {row[1]: row[2] for row in database.execute(f"PRAGMA table_info({table.name})")}
@@ -173,10 +176,18 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
                 database.execute(f"CREATE TABLE {table.holder} {definition}")
             elif table.checksum not in columns:
                 database.execute(f"ALTER TABLE {table.name} ADD COLUMN {table.checksum} INTEGER")
-            rows = database.execute(f"SELECT {', '.join(table.columns)} FROM {table.name}")
-            database.executemany(store, ((*row[: len(table.key)], checksum(row)) for row in rows))
+            keys, width = ", ".join(table.key), len(table.key)
+            query = f"SELECT {', '.join(table.columns)} FROM {table.name} {{}} ORDER BY {keys} LIMIT {SEALED_ROWS}"
+            rows, later = database.execute(query.format("")).fetchall(), f"WHERE ({keys}) > ({', '.join('?' * width)})"
+            while rows:
+                database.executemany(store, [(*row[:width], checksum(row)) for row in rows])
+                if len(rows) == SEALED_ROWS:
+                    database.executescript("PRAGMA wal_checkpoint(RESTART); BEGIN")  # a script commits first
+                rows = database.execute(query.format(later), rows[-1][:width]).fetchall()
             [(total,)] = database.execute(f"SELECT sum({table.summand()}) FROM {table.holder}")
             totals[table.checksum] = total or 0
+        for statement in layout.renaming:  # last, so that an interrupted sealing is repeated
+            database.execute(statement)
         database.execute("CREATE TABLE IF NOT EXISTS totals (name TEXT PRIMARY KEY, total INTEGER) WITHOUT ROWID")
         totals["schema"] = checksum((record.identity, schema_of(database)))
         database.executemany("REPLACE INTO totals VALUES (?, ?)", totals.items())
@@ -215,6 +226,12 @@ def examine(
             note(str(error))
             found.incomplete.update(needed_for)
 
+    def scan(query: str, table: Table) -> Iterator[Any]:
+        yield from rows_of(query, table)
+        if copy is not None and table in found.incomplete:  # a bad page ends a scan, so also come from the other end
+            for order in ((f"{table.name}.rowid",), table.key):
+                yield from rows_of(f"{query} ORDER BY {' DESC, '.join(order)} DESC")
+
     # Unlike quick_check, this compares the indexes with their tables.
     for (trouble,) in rows_of("PRAGMA integrity_check(1)"):
         note("" if trouble == "ok" else trouble.splitlines()[-1])
@@ -238,15 +255,16 @@ def examine(
     for table in layout.tables:
         if not is_sealed and table.name not in schema:
             continue  # an earlier format
+        has_checksums = is_sealed or (not is_doubtful and table.name not in _EDITED_BY_RESTORE)
         source = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
-        query = f"SELECT {', '.join(table.columns)}, {source if is_sealed else f'NULL, 0 FROM {table.name}'}"
+        query = f"SELECT {', '.join(table.columns)}, {source if has_checksums else f'NULL, 0 FROM {table.name}'}"
         store = _update(table, *table.values) if table.is_part else _insert(table.name, table.key, table.values)
         total, decode = 0, layout.decoders.get(table) if is_doubtful else None
-        for stored in rows_of(query, table):
+        for stored in scan(query, table):
             row, crc, total = stored[:-2], stored[-2], total + stored[-1]
             if table.is_part and crc is None and not row[-1]:
                 continue  # never written
-            if not (checksum(row) == crc if is_sealed else _decodes(decode, row)):
+            if not (checksum(row) == crc if is_sealed or crc is not None else _decodes(decode, row)):
                 note(f"a row of the table {table.name} is altered")
                 found.altered[table].append(row[: len(table.key)])
             elif copy is not None:

@@ -44,8 +44,10 @@ def read_record(path: Path) -> CommitRecord | None:
     """Return a file's record, or None if there is none. An unreadable record has position 0, and so claims nothing."""
     try:
         content = record_path(path).read_bytes()
-    except OSError:
+    except (FileNotFoundError, NotADirectoryError):
         return None
+    except OSError:
+        content = b""
     record = CommitRecord(*_FIELDS.unpack_from(content.ljust(_FIELDS.size)))
     return record if content.startswith(record.encode()) else CommitRecord(0, 0)
 

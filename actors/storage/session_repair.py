@@ -48,7 +48,11 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
     # The other parts of a rule's record would give wrong results.
     parts = [key[:3] for key in found.altered[FOLD_RECORDS]]
     database.executemany("DELETE FROM fold_records WHERE (session, number, key) = (?, ?, ?)", parts)
-    if found.altered[REPLACING] or REPLACING in found.incomplete:
+    keyed = set(found.altered[REPLACING])
+    deleted = database.executemany(
+        "DELETE FROM valid WHERE (publisher, instance, sequence) = (?, ?, ?)", keyed
+    ).rowcount
+    if (keyed and deleted < len(keyed)) or REPLACING in found.incomplete:
         # Nothing could ever replace a value that has lost its key, and it looks like one that never had a key.
         publication = ", ".join(VALID.key)
         keyless = f"({publication}) NOT IN (SELECT {publication} FROM replacing)"

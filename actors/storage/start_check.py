@@ -21,19 +21,10 @@ from actors.storage.damage import plain_files, read_checked, set_aside
 from actors.storage.database import DamagedFile, connect, store_errors
 from actors.storage.store import CoordinatorStore, store_path
 from cluster.coordinator.stored_state import encode_state
-from cluster.output import manifest
-from cluster.output.continuity import REMEDY, check_manifests
-from cluster.output.disk import LocalDisk
-from cluster.output.errors import OutputError
 
 
-def replace_damaged_state(directory: Path, output: Path | None = None) -> None:
-    """Repair a stopped broker's damaged files. The caller must own the directory. Raises StoreError.
-
-    Args:
-        output: The folder of the matched output. If it is in `directory`, a damaged, missing or outdated manifest
-            moves all of it aside, because no writer continues such a log.
-    """
+def replace_damaged_state(directory: Path) -> None:
+    """Repair a stopped broker's damaged files. The caller must own the directory. Raises StoreError."""
     with store_errors(directory):
         _allow_for_earlier_release(directory)
         with contextlib.closing(CoordinatorStore(store_path(directory))) as coordinator:
@@ -48,14 +39,6 @@ def replace_damaged_state(directory: Path, output: Path | None = None) -> None:
                 delete_records(path)
         for path in plain_files(directory):
             read_checked(path)
-        if output is not None and output.parent == directory and output.is_dir():
-            try:
-                check_manifests(LocalDisk(output), LocalDisk(output))
-            except OutputError as error:
-                if error.expected == manifest.FORMAT:  # a newer version has written it
-                    raise
-                reason = str(error).removesuffix(f"; {REMEDY}")
-                set_aside(output, f"{output.name} was damaged ({reason}); the rows that replays could read are lost")
 
 
 def _allow_for_earlier_release(directory: Path) -> None:

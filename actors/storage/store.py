@@ -58,10 +58,11 @@ def _losses(_: sqlite3.Connection, found: Findings) -> str:
 
 LAYOUT = Layout(
     FORMAT,
-    _OPEN + "CREATE TABLE IF NOT EXISTS actors (process TEXT PRIMARY KEY, actor TEXT NOT NULL);",
+    _OPEN + "CREATE TABLE IF NOT EXISTS actors (process TEXT PRIMARY KEY, actor TEXT NOT NULL);"
+    "REPLACE INTO actors (process, actor) SELECT * FROM names;",
     (_MEMORY, _HISTORY, _LIVES, _ACTORS),
     "names",
-    ("REPLACE INTO actors (process, actor) SELECT * FROM names", "DROP TABLE names"),
+    ("DROP TABLE names",),
     _losses,
     {_MEMORY: lambda row: decode_state(row[1]), _HISTORY: lambda row: decode_operation(row[1])},
 )

@@ -102,6 +102,7 @@ LAYOUT = Layout(
         _NUMBERED: lambda row: _decode_numbered(row[1]),
         _STATE: lambda row: msgspec.msgpack.decode(row[1], type={"state": State, "times": Times}.get(row[0], Any)),
     },
+    checked_on_read=(_WAITING, _RETAINED, _REFUSED),
 )
 
 

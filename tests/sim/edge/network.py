@@ -132,7 +132,7 @@ class MemoryStore(OutboxFile):
     """The real SQL in memory. `fault` makes the next commit that changes anything fail: before, after or disk."""
 
     def __init__(self):
-        self._path = Path("outbox")
+        self._path = Path("/dev/null/outbox")  # so that no report of damage is written
         database = sqlite3.connect(":memory:", isolation_level=None)
         database.executescript(LAYOUT.script)
         seal(database, LAYOUT, CommitRecord(1, 1))

@@ -60,7 +60,7 @@ async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(t
                 assert (await take(readings, 1))[0].attributes["n"] == n
             for file in filter(Path.is_file, (tmp_path / "data").rglob("*")):
                 file.write_bytes(bytes(file.stat().st_size))
-    assert tmp_path / "data" / "out.damaged-1" in damaged_files(tmp_path / "data")
+    assert list((tmp_path / "data" / "out").rglob("damaged-manifest-*"))
 
 
 @pytest.mark.full(after=1)

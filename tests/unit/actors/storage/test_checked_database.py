@@ -208,3 +208,20 @@ def test_a_reading_that_is_altered_while_it_waits_in_an_outbox_is_not_returned(t
         outbox._database.execute("UPDATE waiting SET entry = x'010203' WHERE place = 1")
         assert [one.entry for one in outbox.waiting(0, 9, 99)] == [bytes(3), b"two"]
     assert "outbox.db" in reports(tmp_path)
+
+
+def test_sealing_in_batches_covers_every_row_which_is_then_checked_even_without_a_record(tmp_path, whole, monkeypatch):
+    monkeypatch.setattr("actors.storage.checksums.SEALED_ROWS", 50)
+    execute(tmp_path / FILE, session_store._OPEN + "UPDATE segments SET segments_crc = NULL")
+    assert (read(tmp_path), read(tmp_path), reports(tmp_path)) == (whole, whole, "")
+    execute(tmp_path / FILE, "UPDATE replacing SET key = 'other' WHERE sequence = 1")
+    (tmp_path / "commits" / FILE).unlink()
+    assert read(tmp_path).valid == whole.valid[:1]
+
+
+@pytest.mark.usefixtures("whole")
+def test_the_rows_behind_a_bad_page_are_recovered(tmp_path):
+    content = bytearray((tmp_path / FILE).read_bytes())
+    content[content.rindex(b"value-0-001") // 4096 * 4096] ^= 1
+    (tmp_path / FILE).write_bytes(content)
+    assert len(read(tmp_path).sessions[1].segments) > 80
