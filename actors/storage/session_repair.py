@@ -60,6 +60,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
     needed = SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS
     affects_all = found.is_behind or not found.incomplete.isdisjoint(needed)
     affected, names = {key[0] for table in needed for key in found.altered[table]}, []
+    affects_all |= any(type(one) is not int for one in affected)  # the sums do not cover a key's type
     for session, encoded in database.execute("SELECT session, state FROM sessions").fetchall():
         if not affects_all and session not in affected:
             continue
