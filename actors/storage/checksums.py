@@ -64,6 +64,10 @@ class Table:
         """The name of the checksums' column, and of their row in `totals`."""
         return f"{self.values[0] if self.is_part else self.name}_crc"
 
+    @functools.cached_property
+    def insert_one(self) -> str:
+        return _insert(self.name, self.key, (*self.values, self.checksum))
+
     @property
     def with_checksums(self) -> str:
         return f"{self.name} LEFT JOIN {self.holder} USING ({self.key[0]})" if self.has_side_table else self.name
@@ -123,6 +127,9 @@ def checksum(row: Row) -> int:
 
 def put(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None:
     """Insert or replace rows, with their checksums."""
+    if len(rows) == 1 and not (table.has_side_table or table.is_part):  # as for each table with a lone message
+        database.execute(table.insert_one, (*rows[0], zlib.crc32(_encode(rows[0]))))
+        return
     sums = zip(rows, map(zlib.crc32, map(_encode, rows)), strict=True)
     if table.has_side_table:
         _upsert(database, table.name, table.key, table.values, rows)

@@ -11,6 +11,7 @@ duplicate a line but never lose one. At its size limit the file is renamed to `.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import sqlite3
@@ -32,6 +33,7 @@ from actors.storage.session_tables import (
     TOOK,
     TOOK_KEPT,
     Changes,
+    Condition,
     recover,
 )
 from cluster.connection_point.durable.entries import decode_entries
@@ -217,12 +219,11 @@ class SessionStore:
             if changes.dead_letters and changes.dead_letters != self._added:
                 self._dead_letters.add(changes.dead_letters)
                 self._added = changes.dead_letters
-            with self._file.transaction():
+            with self._file.transaction() as database:
                 for table, condition, rows in changes.deletions():
-                    where = " AND ".join(f"{column} {operator} ?" for column, operator in condition)
-                    self._database.executemany(f"DELETE FROM {table.name} WHERE {where}", rows)
+                    database.executemany(_delete(table, condition), rows)
                 for table, rows in changes.rows.items():
-                    put(self._database, table, rows)
+                    put(database, table, rows)
                 if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
                     self._delete_old_publishers(changes.used[TOOK])
             self._added, self._used = [], changes.used
@@ -261,3 +262,8 @@ class SessionFiles:
         if self._store is None:
             self._store = SessionStore(self._path, self._dead_letters)
         return self._store
+
+
+@functools.cache
+def _delete(table: Table, condition: Condition) -> str:
+    return f"DELETE FROM {table.name} WHERE {' AND '.join(f'{column} {operator} ?' for column, operator in condition)}"

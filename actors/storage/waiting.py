@@ -109,7 +109,7 @@ class StoreWait:
         finally:
             with self._lock:
                 del self._calls[call]
-                if self.cause == DISK_HUNG and max(self._calls.values(), default=0) <= HUNG_S:
+                if self.cause == DISK_HUNG and max(list(self._calls.values()), default=0) <= HUNG_S:
                     self.end()
 
     def watch(self) -> None:
@@ -119,7 +119,7 @@ class StoreWait:
         """
         with self._lock:
             before_s, self._watched_s = self._watched_s, time.monotonic()
-            for call in self._calls:
+            for call in list(self._calls):
                 self._calls[call] += min(self._watched_s - before_s, STEP_S_MAX)
                 if self.is_remote and self._calls[call] > SILENCE_S:
                     self._change(STORE_UNAVAILABLE, f"PostgreSQL has not answered for {SILENCE_S:g} s")
@@ -148,8 +148,12 @@ class StoreWait:
         """
         while True:
             try:
-                with self.watched():
+                self._calls[call := object()] = 0.0  # as in `watched`, which would cost 4 % of a small commit
+                try:
                     result = work()
+                finally:
+                    with self._lock:
+                        del self._calls[call]
             except Exception as error:
                 if not must_wait(error, directory):
                     raise
@@ -157,7 +161,8 @@ class StoreWait:
                 if closing.wait(RETRY_S):
                     raise
             else:
-                self.end()
+                if self.cause:
+                    self.end()
                 return result
 
     async def retry_in_thread(self, work: Callable[[], T], directory: Path | None = None) -> T:
