@@ -26,8 +26,8 @@ KNOWN = {
     "taken-by-both-homes": (0, "duplicate", "move,slow-disks,sdk-publisher,sdk-session"),
     "marks-end-early": (67, "duplicate|hole", "move,cut,crash,sdk-publisher,sdk-session"),
     "arrival-counts-as-seen": (8, "liveness|hole", "away,sdk-session"),
-    "stale-acknowledgement": (22, "liveness", "users,rates,cut,devices,wills"),
-    "repeated-publish-is-new": (1, "duplicate", "cut,crash,slow-disks,qos2,devices"),
+    "stale-acknowledgement": (29, "liveness", "users,rates,cut,devices,wills"),
+    "repeated-publish-is-new": (8, "duplicate", "cut,crash,slow-disks,qos2,devices"),
     "exchanges-not-resumed": (4, "duplicate|hole|liveness", "handshakes,cut,qos2,devices,mqtt-session"),
     "exchange-before-stored": (16, "duplicate|hole|liveness", "aim,crash,slow-disks,qos2,devices,mqtt-session"),
     "group-deduplicates-like-others": (1, "liveness", "aim,crash,slow-disks,group,sdk-publisher"),
@@ -45,18 +45,24 @@ KNOWN = {
     "giver-goes-on": (1, "liveness|results", "conditions,wide"),
     "cut-not-stored": (2, "liveness|results", "conditions"),
     "narrows-early": (20, "liveness|results", "aim,conditions"),
-    "missing-answer-is-no": (2, "withheld", "sources,cut,move,lost-relays"),
+    "missing-answer-is-no": (3, "withheld", "sources,cut,move,lost-relays"),
     "narrower-before-wider": (3, "withheld", "sources,move,lost-relays"),
     "lease-from-receipt": (8, "withheld", "sources,slow-sensor"),
-    "crashed-answer-forgotten": (2, "withheld", "sources,crash,lost-relays"),
-    "narrow-box-of-not": (0, "withheld", "sources"),
-    "unannounced-attribute-passes": (16, "withheld", "sources,slow-sensor"),
-    "awake-without-confirmation": (0, "withheld", "sources,slow-sensor"),
-    "lost-source-forgotten": (18, "withheld", "sources,silent-sensor"),
-    "passive-wakes": (7, "liveness", "sources"),
+    "crashed-answer-forgotten": (32, "withheld", "sources,crash,lost-relays"),
+    "narrow-box-of-not": (2, "withheld", "sources"),
+    "unannounced-attribute-passes": (0, "withheld", "sources,slow-sensor"),
+    "awake-without-confirmation": (2, "withheld", "sources,slow-sensor"),
+    "lost-source-forgotten": (5, "withheld", "sources,silent-sensor"),
+    "passive-wakes": (6, "liveness", "sources"),
 }
 """For each mutant, the seed that is tried first, the invariants that it may break, and the features that expose it."""
-RARE = ("users-in-force-early", "marks-end-early", "lease-from-receipt", "lost-source-forgotten")
+RARE = (
+    "narrower-before-wider",
+    "users-in-force-early",
+    "marks-end-early",
+    "lease-from-receipt",
+    "lost-source-forgotten",
+)
 """Few seeds catch these, and seeds with conditions are slow, so the search is long whenever the schedules change."""
 
 

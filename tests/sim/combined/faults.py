@@ -55,7 +55,8 @@ class Faults:
 
     async def play(self):
         run, rng = self.run, self.rng
-        names = rng.choices(list(self._kinds), k=rng.choice((2, 3, 5))) if self._kinds else []
+        weights = [3 if "aim" in run.features and name in TYPICAL_WRITES else 1 for name in self._kinds]
+        names = rng.choices(list(self._kinds), weights, k=rng.choice((2, 3, 5))) if self._kinds else []
         async with asyncio.TaskGroup() as group:
             await asyncio.sleep(0.4)
             for name in sorted(run.features & {"conditions", "one-process"}) + names:
@@ -182,7 +183,7 @@ class Faults:
             self.network.full[peer] = max(self.network.full[peer], end)
             run.note(f"the disk of {peer} is full for {seconds} s")
         await asyncio.sleep(seconds - 0.8)
-        async with run.client(f"bystander{end}") as client:
+        async with run.client(f"bystander{self.rng.getrandbits(32)}") as client:
             subscription = await client.subscribe(f"echo == {end}", wakes=False)
             await client.publish({"echo": end})
             if not run.crashes and self._begun.isdisjoint(DELAYING):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from pkgutil import resolve_name
 from unittest.mock import patch
 
@@ -72,6 +73,13 @@ def _without_gate(old, self, *given, **named):
         return old(self, *given, **named)
 
 
+@contextmanager
+def _users_in_force_early():
+    """The report waits both at the gate and for the matchers, whose changes wait there too."""
+    with passes(messages.UsersInForce)(), MUTANTS["matchers-change-early"]():
+        yield
+
+
 RIGHTS, PERMISSION = "users.publishing_rights.PublishingRights", "users.permission.Permission"
 PROGRESS, DIVISIONS = ".durable.delivery_progress.DeliveryProgress", ".rules.conditions.divisions.Divisions"
 SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
@@ -82,7 +90,7 @@ MUTANTS = {
     "matchers-change-early": around(".subscribing.changes.Changes.create", _without_gate),
     "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake.deliver", _without_gate),
     "end-reported-early": passes(messages.DurableEnded),
-    "users-in-force-early": passes(messages.UsersInForce),
+    "users-in-force-early": _users_in_force_early,
     "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveFold}),
     "gate-holds-everything": changed(".state.output_gate.PASSES", lambda old: old - {messages.Publications}),
     "will-deleted-early": before(

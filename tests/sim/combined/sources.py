@@ -95,7 +95,8 @@ class Sensor:
     def __init__(self, world, station):
         self._world, run = world, world.run
         self.run, self.station, self.name, rng = run, station, f"sensor-{station}", run.rng
-        self._options = {"others": rng.random() < 0.2, "detail": rng.random() < 0.4, "lease": rng.choice((1, 1, 2, 10))}
+        leases = (1, 1, 2, 10) if "slow-sensor" in run.features else (1, 2, 10)
+        self._options = {"others": rng.random() < 0.2, "detail": rng.random() < 0.4, "lease": rng.choice(leases)}
         self._has_b = rng.random() < 0.3
         self._topic = rng.choice(("sensor", "mqtt/1"))  # so that the other workloads do not want it
         self._range = self.source = None

@@ -62,7 +62,7 @@ class Session:
     async def _stay_away(self, change):
         """Stay offline for a while, but return soon after a crash, before a restored session expires again."""
         run, crashes = self.run, self.run.crashes
-        end = run.now + run.rng.random() + run.rng.choice((1, 2)) * (change == "expiry")
+        end = run.now + run.rng.random() + run.rng.choice((1, 3, 3)) * (change == "expiry")
         await run.until(lambda: run.now > end or run.crashes > crashes, str)
 
 
