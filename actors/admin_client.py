@@ -67,7 +67,7 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
             if run.pid and not is_process(run):
                 gone = f"process {run.pid}, which ran it, has exited; `kittiwake up` resumes from its data"
                 raise KittiwakeError(f"cluster {run.name!r} does not run: {gone}") from error
-            why = str(error) or f"no answer within {ANSWER_S:g} s"
+            why = str(error) or f"no answer within {ANSWER_S:g} s (it may be overloaded, or its disk may hang)"
             if not run.pid:
                 advice = "; if no standby takes over, `kittiwake up` resumes from the store"
                 why = f"{run.host}:{run.port}: {why}{lookup_failure or advice}"

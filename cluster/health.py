@@ -35,6 +35,8 @@ OVERTAKEN_S = 3600.0
 """A table that lags is a problem from this long before retention deletes its unread rows."""
 STALLED_GAUGE = "condition_stalled_ms:"
 """Followed by a condition's name, the key under which a connection point reports how long its results have waited."""
+RECOVERED, REBUILT = "all its rows were recovered", "it has been rebuilt; `kittiwake output verify` lists any gaps"
+"""The endings of the damage reports for which a restore would only lose data."""
 BACKLOG_GAUGES = ("has_backlog", "gap_from_us", "gap_until_us")
 """Followed by `:` and a sink's client id, what a connection point reports about that sink's backlog in the output."""
 LIMIT_GAUGE = "limit_used_percent:"
@@ -296,9 +298,12 @@ def start_faults(waiting: Sequence[str], missed: Sequence[str], opened_s: float)
 
 def damage_fault(report: object, description: str = "") -> Fault:
     """Return the verdict on a damaged file, given the path of its report (`actors/storage/damage.py`)."""
-    text = description or f"{report} was damaged, and data may be lost ({report}.txt has the details)"
-    advice = f"check the storage; then use `kittiwake restore` with a backup, or accept the loss and delete {report}*"
-    return Fault("broker", "storage", "lost", text, advice)
+    text = description or f"{report} was damaged, and data may be lost (the log has the details)"
+    remedy = "copy the file from a backup" if ".parquet." in str(report) else "use `kittiwake restore` with a backup"
+    advice = "then" if text.endswith((RECOVERED, REBUILT)) else f"then {remedy}, or accept the loss and"
+    if not description or "disk space" in description:  # an open database may have the only copy of its rows
+        advice = "if it is full, free space before any restart; then restore a backup if data were lost, or"
+    return Fault("broker", "storage", "lost", text, f"check the storage; {advice} delete {report}*")
 
 
 def faults_in(status: Mapping[str, Any]) -> list[Fault]:

@@ -180,6 +180,7 @@ class Consumer:
         self._dropped = self._gaps = 0
         self.expects_gap = False
         """Whether a gap before the next write is no loss: after a restore, a new output.path or a new `since`."""
+        self.resumed_s = 0.0  # what was queued before this time can precede the expected gap
         self._written_times: dict[int, float] = {}
         """For each subscription, when the cluster accepted its notification that was written last."""
 
@@ -335,7 +336,7 @@ class Consumer:
         progress = self.progress
         if self.expects_gap:
             self.refresh()  # so that the gaps so far are not taken for losses
-            self.expects_gap = False
+            self.expects_gap = not self._gaps and (latest.time or latest.at) < self.resumed_s
         self._moved_s[lane] = time.monotonic()
         for number in latest.subscription_ids:
             self._written_times[number] = latest.time or latest.at

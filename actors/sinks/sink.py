@@ -152,7 +152,7 @@ class SinkRunner:
         self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
             self._consumer = Consumer(f"sink {self._name}", client, destination, self._progress, self._retry_s)
-            self._consumer.expects_gap = expects_gap
+            self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if current in held else 0
             following = self._follow_filter(client, self._consumer, current, held)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             try:

@@ -18,9 +18,10 @@ from pathlib import Path
 
 from actors.storage.checksums import Findings, Layout, examine, keep_totals, seal
 from actors.storage.commit_records import CommitRecord, open_record, read_record, record_path
-from actors.storage.damage import report_damage, set_aside
+from actors.storage.damage import report_damage, set_aside, withdraw_reports
 from actors.storage.database import HEADER_BYTES, StoreError, connect, open_database, store_errors, transaction
 from actors.storage.full_disk import is_disk_full
+from cluster.health import RECOVERED
 from cluster.helpers.files import stamp_of, sync_folder
 
 WATCH_S, RETRY_S = 1.0, 30.0
@@ -42,7 +43,7 @@ class CheckedDatabase:
         self._rebuilt = Path(f"{path}.rebuilt")
         self.lock = threading.RLock()
         self.damage, self.is_outdated = "", False
-        self._retry_s = 0.0
+        self._retry_s, self._awaits_space = 0.0, False
         self._closed = threading.Event()
         with store_errors(path):
             if self._rebuilt.exists():
@@ -56,7 +57,7 @@ class CheckedDatabase:
         record = read_record(path)
         self._record = record if record and record.position else CommitRecord(1 + secrets.randbits(62), 0)
         size = path.stat().st_size if path.exists() else 0
-        if size < HEADER_BYTES and (size or self._record.position):
+        if size < HEADER_BYTES and (size or record):  # even an unreadable record was created after its database
             # SQLite would take it for a new database, and delete its log.
             self._rebuild(None, record, "it is empty or torn" if path.exists() else "it is missing")
             return True
@@ -117,6 +118,10 @@ class CheckedDatabase:
         with self.lock:
             if self.is_outdated:
                 raise sqlite3.DatabaseError("it was damaged while in use, and a restart loads its sound rows")
+            if self._awaits_space:
+                error = sqlite3.OperationalError("it is damaged, and its repair needs disk space")
+                error.sqlite_errorcode = sqlite3.SQLITE_FULL
+                raise error
             database, record = self.connection, self._record
             changes = database.total_changes
             try:
@@ -146,9 +151,9 @@ class CheckedDatabase:
             draft.rename(self._rebuilt)
         finally:
             draft.unlink(missing_ok=True)
-        self._record = self._next_record()
-        outcome = f"{lost} may be lost" if lost else "all its rows were recovered"
+        outcome = f"{lost} may be lost" if lost else RECOVERED
         self._install(f"{self._path.name} was damaged ({reason}); {outcome}", source)
+        self._record = self._next_record()
         return found
 
     def _install(self, report: str, source: sqlite3.Connection | None = None) -> None:
@@ -165,12 +170,12 @@ class CheckedDatabase:
 
     def watch(self) -> None:
         """Repair the file if another program has changed it, and sync the commit record."""
-        reason = ""
+        reason, begun_s = "", time.monotonic()
         try:
             with self.lock:
                 if self._closed.is_set() or time.monotonic() < self._retry_s:
                     return
-                if reason := self._outside_change():
+                if not self._record_file.closed and (reason := self._outside_change()):
                     record = stamp_of(record_path(self._path))
                     if record and record[2] != os.fstat(self._record_file.fileno()).st_ino:
                         self.is_outdated = True  # the directory was moved, and this path is another broker's
@@ -178,7 +183,12 @@ class CheckedDatabase:
                     # The open connection still reads a deleted file, and has recent pages in its cache.
                     self.is_outdated |= self._rebuild(self.connection, self._record, reason).has_loss
                     self._record_file.close()
+                if self._record_file.closed:
+                    reason = reason or "its copy cannot be opened"
                     self._open(True)
+                if self._awaits_space:
+                    self._awaits_space = False
+                    withdraw_reports(self._path.parent, self._rebuilt.name)
                 if read_record(self._path) != self._record:
                     former, self._record_file = self._record_file, open(open_record(self._path), "wb", buffering=0)  # noqa: SIM115
                     former.close()
@@ -186,9 +196,14 @@ class CheckedDatabase:
                 was_synced, self._is_synced = self._is_synced, True
             if not was_synced:
                 with contextlib.suppress(ValueError):  # closed meanwhile
-                    os.fsync(self._record_file)
+                    getattr(os, "fdatasync", os.fsync)(self._record_file)  # macOS has no fdatasync
         except (OSError, sqlite3.Error, StoreError) as error:
-            if reason:  # otherwise the disk is in trouble, which the next write reports
+            if reason and is_disk_full(error, self._path.parent):
+                # The connection may have the only copy, so writers wait. Long attempts are repeated less often.
+                self._awaits_space, self._retry_s = True, begun_s + min(10 * (time.monotonic() - begun_s), RETRY_S)
+                text = f"needs disk space to replace {self._path.name} ({reason}); a restart before then loses data"
+                report_damage(self._path.parent, self._rebuilt.name, text)
+            elif reason:  # otherwise the disk is in trouble, which the next write reports
                 self.is_outdated, self._retry_s = True, time.monotonic() + RETRY_S
                 report_damage(self._path.parent, self._path.name, f"is damaged ({reason}), and not repaired: {error}")
 

@@ -59,13 +59,21 @@ def set_aside(path: Path, text: str) -> str:
     return f"{text}; see {report}"
 
 
-def report_damage(directory: Path, path: Path | str, text: str) -> None:
-    """Report a file without moving it, unless that report exists. `text` continues a sentence after the path."""
+def report_damage(directory: Path, path: Path | str, text: str) -> Path | None:
+    """Report a file without moving it, and return the report if it is new. `text` continues after the path."""
     name, text = Path(path).name, f"{path} {text}"
     with contextlib.suppress(OSError):  # the log has it
         if not any(one.name.startswith(name) and _description(one) in (text, "") for one in damaged_files(directory)):
-            _describe(directory, name, text).touch(0o600)
+            (report := _describe(directory, name, text)).touch(0o600)
             sync_folder(directory)
+            return report
+    return None
+
+
+def withdraw_reports(directory: Path, name: str) -> None:
+    """Delete the reports about a file that is sound again. Raises OSError."""
+    for path in directory.glob(f"{name}{_MARK}*"):
+        path.unlink(missing_ok=True)
 
 
 def plain_files(directory: Path) -> list[Path]:

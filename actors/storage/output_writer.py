@@ -19,6 +19,7 @@ import ctypes
 import errno
 import logging
 import math
+import shutil
 import threading
 import time
 import zlib
@@ -26,14 +27,15 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 
 import pyarrow as pa
 
 from actors.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
-from actors.storage.damage import report_damage
+from actors.storage.damage import report_damage, withdraw_reports
 from actors.storage.database import Fenced, StoreError
 from actors.storage.output_storage import open_storage
-from actors.storage.waiting import StoreWait, must_wait
+from actors.storage.waiting import STEP_S_MAX, StoreWait, must_wait
 from cluster.config import Config
 from cluster.exit_point.matched import owed_part
 from cluster.helpers.clock import SteadyClock
@@ -58,7 +60,7 @@ from cluster.output.adopting import left_behind
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids
-from cluster.output.manifest import STORE_MARKER, Claim, read_newest, slots_in
+from cluster.output.manifest import DAMAGED, STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
 from cluster.output.scrubbing import Scrubber
 from cluster.output.segments import encode_segment
@@ -142,14 +144,13 @@ class OutputWriter:
         self._emit = emit
         self._failed = failed
         self._closing = stopping or threading.Event()
-        self._reads = commits = waits or StoreWait(f"matched output {slot}")
+        self._reads = self._commits = commits = waits or StoreWait(f"matched output {slot}")
         commits.is_remote = self._has_store
         self._storage = open_storage(config, lambda work: self._reads.retry(work, self._closing))
         if isinstance(local := self._storage.write_ahead, LocalDisk):
             local.syncing = commits.watched
         self._scrubber = Scrubber(local) if isinstance(local, LocalDisk) and local is self._storage.disk else None
         self._directory, self._scrubbed_s = config.directory, -math.inf
-        self._reported: set[tuple[str, str]] = set()
         try:
             retry = partial(commits.retry, closing=self._closing)
             ids = log_ids(local) if self._scrubber else []  # before the writer replaces a missing ID
@@ -187,8 +188,8 @@ class OutputWriter:
         self._adopt: tuple[int, ...] | None = None
         self._cuts: deque[CutOutput] = deque(maxlen=CUTS_MAX)
         self._threads = [
-            threading.Thread(target=self._guarded, args=(work,), name=name, daemon=True)
-            for name, work in (("output sync", self._sync_loop), ("output seal", self._seal_loop))
+            threading.Thread(target=self._guarded, args=(work,), name=f"output {name}", daemon=True)
+            for name, work in (("sync", self._sync_loop), ("seal", self._seal_loop), ("watch", self._watch_loop))
         ]
         for thread in self._threads:
             thread.start()
@@ -231,9 +232,11 @@ class OutputWriter:
             self._owed.clear()  # a recovery retransmits them, because they were not acknowledged
         match instruction:
             case NameOutputClients(names, ended):
-                self._writer.name_clients(names, ended)
+                with self._commits.watched():
+                    self._writer.name_clients(names, ended)
             case DiscardOutputMarks(publishers):
-                self._writer.discard_marks(publishers)
+                with self._commits.watched():
+                    self._writer.discard_marks(publishers)
             case ReadOutput():
                 self._marks_request = instruction
                 self._wake_sync.set()
@@ -289,13 +292,13 @@ class OutputWriter:
     def _append(self, batch: list[AppendOutput]) -> None:
         if self._holds_space:  # or write-ahead files, which never expire, would take all that retention frees
             raise OSError(errno.ENOSPC, "No space left on device")
-        self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
+        with self._commits.watched():
+            self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
         self._number = batch[-1].number
         self._full = False
         if self._is_resting:
             self._wake_seal.set()
-        wanted = [one.number for one in batch if one.sync]
-        if wanted:
+        if wanted := [one.number for one in batch if one.sync]:
             self._wanted = wanted[-1]
             self._wake_sync.set()
 
@@ -322,6 +325,10 @@ class OutputWriter:
                 self._confirm_sealed()
             elif not (self._closing.is_set() and must_wait(error)):
                 self._failed(error)
+
+    def _watch_loop(self) -> None:
+        while not self._closing.wait(STEP_S_MAX):  # a hung disk can block the event loop and both other threads
+            self._commits.watch()
 
     def _sync_loop(self) -> None:
         reported = 0
@@ -433,16 +440,27 @@ class OutputWriter:
                 self._tidied_s = now_s
                 self._tidy()
             self._adopt_left()
-            if is_scrub_due:
-                self._scrub(now_s)
+            if self._scrubber and is_scrub_due:
+                self._scrub(self._scrubber, now_s)
 
-    def _scrub(self, now_s: float) -> None:
+    def _scrub(self, scrubber: Scrubber, now_s: float) -> None:
         self._scrubbed_s = now_s
         try:
-            for path, text in self._scrubber.step(self._writer.log.manifest, now_s) if self._scrubber else ():
-                if (path, text) not in self._reported:  # or a report that the operator has deleted would return at once
-                    self._reported.add((path, text))
-                    report_damage(self._directory, f"{self._storage.disk}/{path}", text)
+            for path, text in scrubber.step(self._writer.log.manifest, now_s):
+                # A report that the operator deletes must not return, so it takes the kept copy or leaves a record.
+                file = Path(str(self._storage.disk), path)
+                reported = Path(f"{self._record}-{zlib.crc32(text.encode()):08x}@{file.name}")
+                if not read_record(reported) and (report := report_damage(self._directory, file, text)):
+                    if (kept := file.with_name(DAMAGED + file.name)).exists():
+                        Path(shutil.move(kept, report)).touch()
+                    else:
+                        open(open_record(reported), "wb").close()
+            listed = {path.rpartition("/")[2] for path in self._writer.log.manifest.segments}
+            for reported in recorded_files(self._directory, "output-*@*"):
+                name = reported.name.partition("@")[2]  # a sound copy may have been merged before its check
+                if name in scrubber.sound or (name.startswith(f"{self._writer.slot:05d}-") and name not in listed):
+                    withdraw_reports(self._directory, name)
+                    delete_records(reported)
         except (OSError, OutputError) as error:
             log.warning("matched output: the check for damaged files has failed, and will be repeated: %s", error)
 

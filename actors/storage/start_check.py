@@ -75,10 +75,10 @@ def check_copies(folder: Path, records: dict[Path, CommitRecord | None], outbox:
     """Raise StoreError if a database that was copied to `folder` is damaged, or a recorded one is missing there."""
     layouts = {"coordinator": store.LAYOUT, "sessions": session_store.LAYOUT}
     for path, record in records.items():
-        layout, reason = layouts.get(path.stem.partition("-")[0], outbox), "it is missing"
+        layout, reason = layouts.get(path.stem.partition("-")[0], outbox), "it is missing or empty"
         if layout is None:
             continue
-        if (copy := folder / path.name).exists():
+        if (copy := folder / path.name).exists() and (copy.stat().st_size or not record):
             with store_errors(path), contextlib.closing(connect(copy, layout.format, timeout_s=0)) as database:
                 reason = examine(database, layout, record).reason
         if reason:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from cluster.health import REBUILT
 from cluster.helpers.timestamps import iso_text
 from cluster.output.adopting import left_behind
 from cluster.output.continuity import REMEDY, check_manifest
@@ -32,10 +33,12 @@ class Scrubber:
         self._disk, self._others_s = disk, -math.inf
         self._verified: dict[int, dict[str, tuple[int, float]]] = {}
         """By slot and path, the file's modification time when it was last read, and when to read it again."""
+        self.sound: set[str] = set()
+        """The names of the segments that the latest step has verified."""
 
     def step(self, own: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
-        """Yield the path of each damaged file, with the effect and the next step. Findings may be repeated."""
-        disk, manifests = self._disk, [own]
+        """Yield the path of each damaged file, with the effect. Findings may be repeated."""
+        disk, manifests, self.sound = self._disk, [own], set()
         if is_due := now_s - self._others_s >= OTHERS_S:
             self._others_s = now_s
         slots = slots_in(disk) if is_due else []
@@ -59,9 +62,8 @@ class Scrubber:
         for name in self._disk.names(folder):
             if name.startswith(DAMAGED):
                 rows = sum(one.last + 1 - one.first for one in manifest.lost if one.file == f"{folder}/{name}")
-                effect = "it has been rebuilt" if "manifest" in name else f"{rows:,} rows in it or before it are lost"
-                advice = f"run `kittiwake output verify`, and then delete its copy {name}"
-                yield f"{folder}/{name.removeprefix(DAMAGED)}", f"was damaged, missing or outdated: {effect}; {advice}"
+                effect = REBUILT if "manifest" in name else f"{rows:,} rows in it or before it are lost"
+                yield f"{folder}/{name.removeprefix(DAMAGED)}", f"was damaged, missing or outdated: {effect}"
 
     def _segments(self, manifest: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
         former, budget = self._verified.get(manifest.slot, {}), STEP_BYTES
@@ -80,10 +82,11 @@ class Scrubber:
             budget -= size
             try:
                 checked_bytes(self._disk, one)
+                self.sound.add(one.path.rpartition("/")[2])
             except (OutputError, FileNotFoundError):
                 if one.path in read_newest(self._disk, one.slot).segments:  # or another process has compacted it
                     rows = f"{one.rows:,} rows from {iso_text(one.time_first_us)} to {iso_text(one.time_last_us)}"
-                    yield one.path, f"is damaged or missing: readers lack {rows}; copy the file from a backup"
+                    yield one.path, f"is damaged or missing: readers lack {rows}"
             except OSError as error:  # it may pass, so it is reported only if the next step fails too
                 if due_s == _RETRY:
                     yield one.path, f"cannot be read: {error.strerror}"

@@ -60,7 +60,7 @@ async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(t
                 assert (await take(readings, 1))[0].attributes["n"] == n
             for file in filter(Path.is_file, (tmp_path / "data").rglob("*")):
                 file.write_bytes(bytes(file.stat().st_size))
-    assert list((tmp_path / "data" / "out").rglob("damaged-manifest-*"))
+    assert list(tmp_path.rglob("damaged-manifest-*")) or list(tmp_path.rglob("manifest-*.damaged-1"))
 
 
 @pytest.mark.full(after=1)

@@ -92,6 +92,34 @@ async def test_a_damaged_backlog_is_named_and_its_gap_has_times(tmp_path):
             assert 59 not in receiver.numbers
 
 
+@pytest.mark.full
+@pytest.mark.parametrize(("kind", "is_put_back"), [("manifest-*", False), ("*.parquet", False), ("*.parquet", True)])
+@conversation
+async def test_one_step_ends_an_alarm_about_the_output(tmp_path, monkeypatch, kind, is_put_back):
+    async def run(count=0):
+        scrubs = []
+        monkeypatch.setattr(OutputWriter, "_scrub", lambda *arguments: scrubs.append(scrub(*arguments)))
+        async with edge_broker(tmp_path, output={"path": "output", "all": True}) as broker:
+            await publish(broker, numbered(count))
+            await until(lambda: scrubs)
+            return faults(broker)
+
+    scrub = OutputWriter._scrub
+    monkeypatch.setattr("actors.storage.output_writer.REST_S", 0.01)
+    await run(3)
+    content = (path := next((tmp_path / "output").rglob(kind))).read_bytes()
+    path.write_bytes(b"")
+    assert path.name in await run()
+    if is_put_back:
+        path.write_bytes(content)
+        assert not await run()
+        path.unlink()
+        assert path.name in await run()
+    for report in tmp_path.glob("*.damaged-1*"):
+        report.unlink()
+    assert not await run()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("freed_by", ["age", "a restart"])
 @conversation
@@ -151,6 +179,20 @@ async def test_a_lost_output_folder_is_reported_also_by_an_idle_sink(tmp_path, h
             await publish(broker, numbered(1))
             await until(lambda: sink.progress.delivered)
             assert is_lost or not (list(new.glob("*.damaged-*")) or sink.progress.last_loss)
+
+
+@pytest.mark.full
+@conversation
+async def test_the_gap_of_a_restore_is_no_loss_although_it_follows_the_queue(tmp_path):
+    async with Receiver(lambda _: 503) as receiver:
+        async with broker_for(receiver, tmp_path / "old") as broker, running(broker, "a"):
+            await publish(broker, numbered(60))
+        make_backup(broker.config, None, tmp_path / "backup")
+        restore_backup(tmp_path / "backup", tmp_path / "new")
+        receiver.respond = lambda _: 200
+        async with broker_for(receiver, tmp_path / "new") as broker, running(broker, "a") as sink:
+            await until(lambda: 59 in receiver.numbers and sink.progress.gaps)
+            assert not sink.progress.last_loss
 
 
 @simulated

@@ -12,6 +12,7 @@ from actors.storage.session_store import SessionStore
 from actors.storage.store import CoordinatorStore
 from actors.uplink.outbox_file import OutboxFile
 from cluster import connect
+from cluster.output.slot_writer import SlotWriter
 from tests.support.brokers.edge import edge_broker
 from tests.support.brokers.gateway import gateway
 from tests.support.conversation import conversation
@@ -67,3 +68,16 @@ async def test_every_writer_is_named_and_resumes(tmp_path, monkeypatch, caplog):
     for writer in ("coordinator 0", "connection_point 0", "exit_point 0", "the outbox"):
         assert f"{writer} waits for the disk" in caplog.text
         assert f"{writer} can use the disk again" in caplog.text
+
+
+@pytest.mark.full
+@conversation
+async def test_an_append_that_blocks_the_event_loop_is_logged(tmp_path, monkeypatch):
+    logged, append = threading.Event(), SlotWriter.append
+    monkeypatch.setattr("actors.storage.output_writer.STEP_S_MAX", 0.05)
+    async with edge_broker(tmp_path, output={"path": "output", "all": True}) as home, connect(home.url) as lab:
+        monkeypatch.setattr(waiting, "HUNG_S", 0.2)
+        monkeypatch.setattr(waiting, "log", SimpleNamespace(warning=lambda *_: logged.set()))
+        monkeypatch.setattr(SlotWriter, "append", lambda *arguments: logged.wait(10) and append(*arguments))
+        await lab.publish({"n": 1})
+        assert logged.is_set()

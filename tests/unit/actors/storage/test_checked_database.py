@@ -15,6 +15,7 @@ from actors.backup.making import make_backup
 from actors.storage import checked_database, session_store, store
 from actors.storage.damage import storage_faults
 from actors.storage.database import StoreError
+from actors.storage.full_disk import is_disk_full
 from actors.storage.start_check import replace_damaged_state
 from actors.uplink.outbox_file import OutboxFile
 from cluster.connection_point.durable.entries import StoredNotification
@@ -22,6 +23,7 @@ from cluster.connection_point.durable.state import SavedState, decode_state
 from cluster.connection_point.journal import Append, DeadLetter, SaveSession, SaveSubscription, SaveValid
 from cluster.uplink.store import Waiting
 from tests.support.brokers.edge import edge_config
+from tests.support.disks import filled, tmpfs
 
 FILE = "sessions-0.db"
 
@@ -174,6 +176,36 @@ def test_a_file_that_is_deleted_while_open_is_written_again(tmp_path, pattern):
         assert "all its rows were recovered" in reports(tmp_path)
         files.write([queued(0, 101)])
     assert len(read(tmp_path).sessions[0].segments) == 101
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", [FILE, f"{FILE}-wal"])
+def test_a_file_that_is_deleted_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, name):
+    monkeypatch.setattr(checked_database, "RETRY_S", 0)
+    with tmpfs(tmp_path, 2):
+        with opened(tmp_path) as files:
+            fill(files)
+            with filled(tmp_path):
+                (tmp_path / name).unlink()
+                files._store._file.watch()
+            assert "free space before any restart" in storage_faults(tmp_path)[0].advice
+            with pytest.raises(StoreError) as raised:
+                files.write([queued(0, 100)])
+            assert is_disk_full(raised.value)
+            files._store._file.watch()
+            files.write([queued(0, 100)])
+        assert ["restore" in one.advice for one in storage_faults(tmp_path)] == [False]
+        assert len(read(tmp_path).sessions[0].segments) == 100
+
+
+@pytest.mark.usefixtures("whole")
+def test_a_file_that_is_emptied_with_its_record_is_damaged(tmp_path):
+    for path in tmp_path.rglob(FILE):
+        path.write_bytes(b"")
+    with pytest.raises(BackupError, match=f"{FILE} is damaged"):
+        make_backup(edge_config(tmp_path), None, tmp_path / "backup.zip")
+    replace_damaged_state(tmp_path)
+    assert f"{FILE} was damaged (it is empty" in reports(tmp_path)
 
 
 @pytest.mark.usefixtures("whole")
