@@ -212,7 +212,10 @@ class PeerMessages:
             case Retire(epoch):
                 self._retire(epoch)
             case EpochEnd(epoch):
-                parts.client_departure.epoch_end(peer.slot, epoch)
+                # A slow lane can deliver the marker of an interrupted view change during a later one. Notifications
+                # that the later one must wait for are then still behind it.
+                if epoch >= view_changes.recovered:
+                    parts.client_departure.epoch_end(peer.slot, epoch)
                 self._out.append(Send(peer, EpochEnded(epoch)))
             case Recover():
                 view_changes.recover(view_of(message))

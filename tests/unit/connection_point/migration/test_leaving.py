@@ -108,6 +108,16 @@ def test_a_recovery_ends_what_was_waited_for() -> None:
     assert edge.heard(client) == []
 
 
+def test_a_marker_from_before_a_recovery_does_not_end_a_later_view_change() -> None:
+    edge, client = moved((0,))
+    edge.feed(Received(COORDINATOR, Recover(3, list(view(3).members), view(3).owners, [])))
+    edge.feed(Received(COORDINATOR, prepare(view(4))))
+    ends(edge, 0, 2)
+    assert edge.heard(client) == []
+    ends(edge, 0, 4)
+    assert edge.bye(client).code == "moved"
+
+
 # What is kept ------------------------------------------------------------------------------------------------------
 
 
