@@ -35,6 +35,7 @@ FILTERS = (
 class Sources:
     def __init__(self, run):
         self.run, self.wishes, self.ids = run, [], count()
+        self._silenced = []
         self._sources = [*(Sensor(self, station) for station in range(3)), Device(self)]
         self.faults = {"slow-sensor": self._slow, "silent-sensor": self._silence}
         run.patch(source, "_clock", run.network.loop.time)
@@ -52,6 +53,12 @@ class Sources:
     def is_wanted(self, reading):
         return any(wish.wakes and wish.filter.matches(reading) for wish in self.wishes)
 
+    def is_forgotten(self, name):
+        """Return whether an unreachable sensor has outlived all connection points that knew it. See the manual."""
+        alive = set(self.run.network.parts().values())
+        unreachable = (knew for socket, knew in self._silenced if name in socket.name and not socket.is_closing())
+        return self.run.crashes and any(map(alive.isdisjoint, unreachable))
+
     def _unsettled(self):
         mistakes = [f"{one.name}: {mistake}" for one in self._sources if (mistake := one.mistake())]
         mistakes += [f"{wish.name} waits for sources" for wish in self.wishes if wish.wakes and not wish.is_awake]
@@ -67,6 +74,7 @@ class Sources:
         """The client gets nothing more, and the broker may end the connection without the client noticing."""
         if socket := self.run.socket("sensor"):
             socket.latency_s = None
+            self._silenced.append((socket, list(self.run.network.parts().values())))
             if self.run.rng.random() < 0.5:
                 socket._release()
             await asyncio.sleep(2)
@@ -140,6 +148,8 @@ class Sensor:
             sequence = await self.source.publish(reading)
         except RejectedError:
             require(is_unannounced, f"liveness: {self.name} cannot publish {reading}")
+            return
+        if sequence is None and self._world.is_forgotten(self.name):
             return
         names = [f"{wish.name} ({wish.filter})" for wish in matching]
         require(sequence is not None or not matching, f"withheld: {self.name} withholds {reading} from {names}")
