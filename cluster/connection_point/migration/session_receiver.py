@@ -254,7 +254,7 @@ class SessionReceiver:
             self._answer(source, handover, message.client_id, "taken")
 
     def step(self) -> None:
-        """Tell the sending connection point which incoming sessions now have their subscriptions active."""
+        """Report to the sending connection point which incoming sessions now have their subscriptions active."""
         for client_id, arrival in list(self._opening.items()) if self._opening else ():
             session = arrival.session
             if self._membership.recovering or not session.subscriptions.in_force:
