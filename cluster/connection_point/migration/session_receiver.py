@@ -50,6 +50,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.view.routing import access_point_of
+from cluster.wire.results import PUBLISHER_PREFIX
 
 NOTIFY_AGAIN_MS = 1_000
 
@@ -155,8 +156,15 @@ class SessionReceiver:
         if self._is_home(sender, message.handover, client_id):
             return
         arrival = self._arrivals.get(client_id)
+        has_copy = arrival is not None and arrival.source == sender
+        if message.frozen and not has_copy and not client_id.startswith(PUBLISHER_PREFIX):
+            # A session is frozen only once its copy is stored here. So it has arrived, and has since ended or moved on,
+            # while a crash undid its deletion at the source. It would return with a hole. Only the coordinator decides
+            # whether a condition has ended.
+            self._answer(sender, message.handover, client_id, "taken")
+            return
         if arrival is not None and arrival.handover != message.handover:
-            if message.frozen and arrival.source == sender:
+            if message.frozen and has_copy:
                 # The source restarted after freezing the session. Keep this copy: only it has the newer notifications.
                 durable = arrival.session.as_durable
                 arrival.handover = message.handover

@@ -276,3 +276,20 @@ async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_f
             for slot in (hand.receiver, former):
                 sender.received(slot, AboutHandover(hand.handover - 1, client_id, "held"))
         send.assert_called_once_with(former, KeepSession(hand.handover - 1, client_id))
+
+
+@simulated
+async def test_a_session_that_has_ended_at_its_new_home_is_not_brought_back_by_its_restarted_source() -> None:
+    async with LocalCluster(connection_points=2) as local:
+        async with durable(local, connection_point=1) as client:
+            await client.subscribe("n > 0")
+        source, home = machine_of(local, LEAVER).parts, machine_of(local, OTHER).parts
+        source.session_sender._end = (undeleted := []).append
+        await local.admin.scale(connection_points=1, wait=False)
+        await until(lambda: undeleted)
+        home.login.end_durable(undeleted[0].client_id)
+        crash(local, LEAVER)
+        await asyncio.sleep(5)
+        assert stored_sessions(local) == 0
+        async with durable(local) as client:
+            assert not client.resumed
