@@ -143,6 +143,9 @@ class Sensor:
         is_unannounced = not self._options["others"] and run.rng.random() < 0.1
         reading |= {"id": next(self._world.ids)} | ({"c": 1} if is_unannounced else {})
         matching = [wish for wish in self._world.wishes if wish.is_awake and wish.filter.matches(reading)]
+        if not any(one.name.endswith("/plain") for one in run.network.sockets.values()):
+            # An ordinary session has ended with its connection, even if its client has yet to notice.
+            matching = [wish for wish in matching if wish.name != "plain"]
         gaps = [wish.gaps for wish in matching]
         try:
             sequence = await self.source.publish(reading)

@@ -125,7 +125,8 @@ async def served(broker):
             found["mqtt"].append(json.loads(message.payload)["v"])
             device.send(PubackPacket(message.packet_id))
         with contextlib.suppress(KittiwakeError):
-            found["since"] = await values_until_end(await other.subscribe("exists v since 24h"))
+            # An altered `boot-` file passes for a power failure. Without `partial`, its intact rows would be refused.
+            found["since"] = await values_until_end(await other.subscribe("exists v since 24h partial"))
         assert found["queued"] == VALUES or not app.resumed or app.dropped["damaged"]
         assert found["mqtt"] == VALUES or not device.answer.session_present
     await Device.close_all()
