@@ -35,7 +35,7 @@ async def program(run, name, login, **options):
     except ConnectionLostError as error:
         run.note(f"{name} ends: {error}")
         was_disabled = None in run.history.rights(login, began)
-        require(was_disabled or error.reason_code == "taken_over", f"liveness: {name} ends: {error}")
+        require(was_disabled or error.code == "taken_over", f"liveness: {name} ends: {error}")
         await asyncio.sleep(0.2)
     finally:
         with suppress(ConnectionLostError):
@@ -77,7 +77,7 @@ class Subscriber(MqttClient, Session):
         self.accounts, self._qos = {topics: account}, 2 if "qos2" in run.features else 1
         if topics == "dev/#" and is_persistent and run.rng.random() < 0.15:
             self.accounts[COPY + topics] = Account(ledger, f"{name}'s copy", login)
-        self._unreleased, self._is_asking = set(), False
+        self._unreleased, self._is_asking, self._begun = set(), False, 0
 
     def order(self, change):
         super().order(change)
@@ -108,7 +108,10 @@ class Subscriber(MqttClient, Session):
             if not await self._request(connection, packets.UnsubscribePacket(1, tuple(self.accounts))):
                 return False
         if is_new:
-            self._unreleased.clear()
+            # An open QoS 2 handshake outlasts its subscription, but not its session.
+            if not all(one.is_resumed for one in self.connections[self._begun :]):
+                self._unreleased.clear()
+            self._begun = len(self.connections)
             for account in self.accounts.values():
                 account.reset()
         # Like most real clients, it may also repeat a subscription that it has.
