@@ -38,6 +38,8 @@ class Observed:
     """The id and the duration in ms of the last completed operation, such as scaling a layer, if any."""
     partitions: tuple[tuple[int, ...], ...] = ()
     """For each partition of the subscriptions, the matchers (by slot) that serve it. Empty means no replication."""
+    rebalancing: bool = False
+    """Whether clients are moving to even out the connection points' load, or are about to after growth."""
 
 
 def _histograms() -> dict[str, Histogram]:
