@@ -14,6 +14,7 @@ from typing import Any
 
 from actors.admin_client import read_status, run_file_of
 from actors.listener.certificate_files import certificates_in, hosts_of
+from actors.startup.addresses import member_addresses
 from actors.startup.run_files import read_run_file
 from actors.storage.shared_store import cached_document
 from actors.storage.stored_users import WEB_SECRET, users_reader
@@ -156,10 +157,9 @@ def local_connector(
 
 async def _any_address(config: Config) -> str:
     try:
-        members = (await read_status(config))["members"]
+        addresses = member_addresses(await read_status(config), "client_address")
     except KittiwakeError as error:
         raise ConnectionRefusedError(str(error)) from error
-    addresses = [address for member in members if (address := member.get("client_address"))]
     if not addresses:
         raise ConnectionRefusedError("no connection point is up")
     return random.choice(addresses)

@@ -78,7 +78,7 @@ ENDED_S = 10.0
 class Broker:
     def __init__(self, endpoints: list[str], admin: Admin, mqtt_addresses: Sequence[str] = ()) -> None:
         self.endpoints = endpoints
-        """The URL of each connection point at startup."""
+        """A URL for each connection point at startup. With shared ports, a machine's first URL reaches all there."""
         self.mqtt_addresses = mqtt_addresses
         """The `host:port` of each connection point that accepts MQTT clients."""
         self.admin = admin
@@ -383,9 +383,9 @@ def _awaits_users(status: ClusterStatus) -> bool:
 
 def broker_of(config: Config, admin: Admin, status: ClusterStatus) -> Broker:
     """Return the handle of a serving cluster, with the addresses in its status document."""
-    addresses = map(parse_address, client_addresses(config, status))
+    addresses = map(parse_address, client_addresses(config, status, per_slice=True))
     endpoints = [join_url([address], tls=config.client_port.tls is not None) for address in addresses]
-    return Broker(endpoints, admin, member_addresses(status, "mqtt_address"))
+    return Broker(endpoints, admin, member_addresses(status, "mqtt_address", per_slice=True))
 
 
 def _pending_step(status: ClusterStatus) -> str:

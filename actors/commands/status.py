@@ -193,6 +193,9 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
     if addresses and config.client_port.advertise is not None:
         # The certificate is for the advertised name, and the machines' own addresses may be unreachable for clients.
         addresses = [f"{config.client_port.advertise.rpartition(':')[0]}:{addresses[0].rpartition(':')[2]}"]
+    elif config.client_port.shared is None:  # only the first port of each host outlasts a scale-in
+        hosts = [address.rpartition(":")[0] for address in addresses]
+        addresses = [addresses[hosts.index(host)] for host in dict.fromkeys(hosts)]
     lines = [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
     for one in config.mqtt_listeners.values():
         host = f"[{one.host}]" if ":" in one.host else one.host

@@ -125,8 +125,9 @@ class SingleProcessBroker:
                 raise KittiwakeError(f"a role did not start: {self.supervisor.failure}")
             await asyncio.sleep(POLL_S)
         status, has_tls = self.coordinator.status(), config.client_port.tls is not None
-        self.endpoints = [join_url([parse_address(one)], tls=has_tls) for one in client_addresses(config, status)]
-        self.mqtt_addresses = member_addresses(status, "mqtt_address")
+        addresses = client_addresses(config, status, per_slice=True)
+        self.endpoints = [join_url([parse_address(one)], tls=has_tls) for one in addresses]
+        self.mqtt_addresses = member_addresses(status, "mqtt_address", per_slice=True)
         write_run_file(config, replace(run, endpoints=self.endpoints))
         stack.callback(mark_ending, config)
         stack.callback(asyncio.create_task(users.keep(self.admin)).cancel)

@@ -56,6 +56,8 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """The name of the client's protocol, which is reported to the state machine when the client connects."""
     listener = ""
     """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
+    is_pinned = False
+    """Whether the client came through a port that only this connection point listens on."""
     proxied = ProxyHeader(0)
     """The addresses that a trusted load balancer has reported for this connection, if any."""
     ALPN: tuple[str | None, ...] = (None, ALPN)

@@ -76,42 +76,57 @@ class Clients:
         self._siblings: Siblings | None = None
         """The connection points that share the ports; None if each has its own."""
         self._readiness: Readiness | None = None
+        self._queues_early = True
+        """Whether MQTT clients may queue before `open`. A load balancer would take that for readiness."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the configured ports are shared with the machine's other connection points."""
+        return self._siblings is not None
 
     async def configure(self, settings: ClientPort, secret: bytes) -> None:
         """Apply the settings for load balancers, and open the readiness port. Call this first. Raises OSError."""
         self._proxies = Proxies(settings.proxies, self.handshake_failed)
-        if settings.is_shared:
+        self._queues_early = not settings.is_shared
+        if settings.is_shared or (settings.shared is None and Siblings(secret).is_supported()):
             self._siblings = Siblings(secret)
             if settings.ready_port is not None:
                 self._readiness = Readiness(self._siblings, self._proxies)
                 await self._readiness.listen(settings.host, settings.ready_port)
 
-    async def bind(self) -> tuple[str, int]:
-        """Bind the client port and return its address. Raises OSError."""
-        assert self._address is not None, "this role has no client port"
-        self._handshakes = self._handshakes_with(self._files)
-        self.acceptor = self._acceptor(lambda: ClientSocket(self), self._handshakes)
-        return await self.acceptor.bind(*self._address)
+    async def bind(self, address: tuple[str, int] | None = None, *, is_own: bool = False) -> tuple[str, int]:
+        """Bind a port for SDK clients and return its address. Raises OSError.
 
-    async def bind_mqtt(self, host: str, port: int, rules: WebRules, *, or_any: bool = False) -> tuple[str, int]:
+        Args:
+            address: Replaces the constructor's address.
+            is_own: Never share this port. The other `bind` methods take the same argument.
+        """
+        assert self._address is not None, "this role has no client port"
+        self._handshakes = self._handshakes or self._handshakes_with(self._files)
+        self.acceptor = self._acceptor(lambda: ClientSocket(self), self._handshakes, is_own, "sdk")
+        return await self.acceptor.bind(*(address or self._address))
+
+    async def bind_mqtt(
+        self, host: str, port: int, rules: WebRules, *, or_any: bool = False, is_own: bool = False
+    ) -> tuple[str, int]:
         """Bind the MQTT port and return its address. Call this after `bind`. Clients queue until `open`.
 
         Args:
             or_any: Fall back to any free port if this one is in use.
         """
-        acceptor = self._acceptor(lambda: MqttSocket(self, rules), self._handshakes)
+        acceptor = self._acceptor(lambda: MqttSocket(self, rules), self._handshakes, is_own, "mqtt")
         try:
-            return await acceptor.bind(host, port, listen=True)
+            return await acceptor.bind(host, port, listen=self._queues_early)
         except OSError as error:
             if not or_any or error.errno != errno.EADDRINUSE:
                 raise
-        return await acceptor.bind(host, 0, listen=True)
+        return await acceptor.bind(host, 0, listen=self._queues_early)
 
     async def bind_listener(
-        self, host: str, port: int, make: Callable[[], ClientSocket], files: CertificateFiles | None
+        self, host: str, port: int, make: Callable[[], ClientSocket], files: CertificateFiles | None, *, is_own: bool
     ) -> None:
         """Bind an additional port with its own certificate, or without TLS. Clients queue until `open`."""
-        await self._acceptor(make, self._handshakes_with(files)).bind(host, port, listen=True)
+        await self._acceptor(make, self._handshakes_with(files), is_own).bind(host, port, listen=self._queues_early)
 
     def _handshakes_with(self, files: CertificateFiles | None) -> Handshakes | None:
         if files is None:
@@ -119,14 +134,22 @@ class Clients:
         self._all_handshakes.append(Handshakes(files, self.handshake_failed))
         return self._all_handshakes[-1]
 
-    def _acceptor(self, make: Callable[[], ClientSocket], handshakes: Handshakes | None) -> Acceptor:
-        attach = partial(self._attach, make, handshakes)
-        acceptor = Acceptor(make, connect=attach) if self._siblings is None else SharedAcceptor(attach, self._siblings)
+    def _acceptor(
+        self, make: Callable[[], ClientSocket], handshakes: Handshakes | None, is_own: bool, name: str = ""
+    ) -> Acceptor:
+        siblings = None if is_own else self._siblings
+        attach = partial(self._attach, make, handshakes, is_pinned=siblings is None)
+        acceptor = Acceptor(make, connect=attach) if siblings is None else SharedAcceptor(attach, siblings, name)
         self._acceptors.append(acceptor)
         return acceptor
 
     async def _attach(
-        self, make: Callable[[], ClientSocket], handshakes: Handshakes | None, accepted: socket.socket
+        self,
+        make: Callable[[], ClientSocket],
+        handshakes: Handshakes | None,
+        accepted: socket.socket,
+        *,
+        is_pinned: bool,
     ) -> None:
         """Read the PROXY header of an accepted connection, if it has one, and hand the socket to the event loop."""
         with contextlib.ExitStack() as cleanup:
@@ -136,6 +159,7 @@ class Clients:
                 return
             cleanup.pop_all()
         client = make()
+        client.is_pinned = is_pinned
         if header.source:
             client.proxied = header
         protocol = client if handshakes is None else TlsSocket(handshakes, client)
@@ -153,8 +177,8 @@ class Clients:
         if self._readiness is not None:
             self._readiness.set_state(reason)
         for acceptor in self._acceptors:
-            assert isinstance(acceptor, SharedAcceptor), "only a shared port is suspended"
-            acceptor.suspend()
+            if isinstance(acceptor, SharedAcceptor):
+                acceptor.suspend()
 
     def rest(self, seconds: float) -> None:
         assert self._acceptors, "no client port is bound"

@@ -34,7 +34,7 @@ class ListenerSocket(MqttSocket):
 async def bind_listeners(
     clients: Clients, config: Config, slot: int, rules: WebRules, tls_of: Callable[[str], TlsFiles | None]
 ) -> None:
-    """Bind the ports of the connection point with this slot number. Raises OSError or ConfigError.
+    """Bind the ports with this slot number. Only those of slot 0 can be shared. Raises OSError or ConfigError.
 
     Args:
         tls_of: Returns the TLS files that are now configured for a key of `Config.ports`.
@@ -46,4 +46,6 @@ async def bind_listeners(
             else CertificateFiles(one.tls, f"{key}.tls", TlsOptions.of(one), partial(tls_of, key))
         )
         port = config.client_port.port_of(one.port, slot)
-        await clients.bind_listener(one.host, port, partial(ListenerSocket, clients, rules, one), files)
+        await clients.bind_listener(
+            one.host, port, partial(ListenerSocket, clients, rules, one), files, is_own=slot > 0
+        )

@@ -19,11 +19,18 @@ from actors.listener.siblings import Siblings, port_lock
 
 
 class SharedAcceptor(Acceptor):
-    """An Acceptor that shares its port with the cluster's other connection points on this machine."""
+    """An Acceptor that shares its port with the cluster's other connection points on this machine.
 
-    def __init__(self, connect: Callable[[socket.socket], Awaitable[object]], siblings: Siblings) -> None:
+    Args:
+        name: Identifies a port whose number the first connection point may choose. The others then take that number.
+    """
+
+    def __init__(
+        self, connect: Callable[[socket.socket], Awaitable[object]], siblings: Siblings, name: str = ""
+    ) -> None:
         super().__init__(asyncio.Protocol, connect=connect)
         self._siblings = siblings
+        self._name = name
         self._found: list[tuple[Any, ...]] = []
         self._port = 0
         self._held: list[socket.socket] = []
@@ -31,31 +38,41 @@ class SharedAcceptor(Acceptor):
     async def bind(self, host: str, port: int, *, listen: bool = False) -> tuple[str, int]:
         """Reserve the port on all addresses of the host, and return the first address.
 
-        `listen` is ignored, because clients must not queue here while another connection point could serve them.
+        `listen` applies only to the first holder, because clients must not queue here while another could serve them.
 
         Raises:
             OSError: The port cannot be bound, for example because another program or cluster uses it.
         """
         self._found = await asyncio.to_thread(addresses_of, host, port)
+        fact = f"{host} port {self._name or port}"
         with naming_port(host, port, self.close):
             async with port_lock(port):
-                if not self._siblings.is_announced(f"{host} port {port}"):
+                announced = self._siblings.number_of(fact)
+                if announced is None:
                     for found in self._found:
                         with bound_socket(found, port) as probe:
                             probe.listen(1)  # several sockets may bind to a port, only one may listen
+                            port = probe.getsockname()[1]
+                self._port = port = announced or port
                 for found in self._found:
                     self._held.append(holder := bound_socket(found, port, is_shared=True))
                     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could listen beside it
-                    self._port = port = holder.getsockname()[1]
-                self._held.append(self._siblings.announce(f"{host} port {port}"))
+                self._held.append(self._siblings.announce(fact, port))
+                if listen and announced is None:
+                    self._listen()
         bound: tuple[str, int] = self._held[0].getsockname()[:2]
         return bound
 
     def open(self) -> None:
         """Start listening and accepting connections. Idempotent."""
-        if not self.is_open:
-            self._sockets = [bound_socket(found, self._port, is_shared=True) for found in self._found]
+        if not self._sockets:
+            self._listen()
         super().open()
+
+    def _listen(self) -> None:
+        for found in self._found:
+            self._sockets.append(listener := bound_socket(found, self._port, is_shared=True))
+            listener.listen(BACKLOG)
 
     def suspend(self) -> None:
         """Stop listening but keep the port. Queued connections are accepted first, or the kernel would reset them."""

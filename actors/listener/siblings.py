@@ -12,6 +12,7 @@ import contextlib
 import errno
 import hashlib
 import hmac
+import re
 import secrets
 import socket
 from collections.abc import AsyncIterator
@@ -27,13 +28,26 @@ class Siblings:
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
 
-    def announce(self, fact: str) -> socket.socket:
-        """Announce a fact until the returned socket is closed. Raises OSError."""
-        return _bound(self._prefix(fact) + secrets.token_hex(8))
+    def is_supported(self) -> bool:
+        """Return whether announcements work here. Some sandboxes imitate Linux but hide its table of sockets."""
+        try:
+            with self.announce("probe"):
+                return self.is_announced("probe")
+        except OSError:
+            return False
+
+    def announce(self, fact: str, number: int = 0) -> socket.socket:
+        """Announce a fact, with a number such as a port, until the returned socket is closed. Raises OSError."""
+        return _bound(f"{self._prefix(fact)}{number}/{secrets.token_hex(8)}")
+
+    def number_of(self, fact: str) -> int | None:
+        """Return the number with which a sibling announces the fact, or None if none does. Raises OSError."""
+        found = re.search(rf" @{self._prefix(fact)}(\d+)/".encode(), SOCKET_TABLE.read_bytes())
+        return None if found is None else int(found[1])
 
     def is_announced(self, fact: str) -> bool:
         """Return whether any connection point of this cluster on this machine announces the fact. Raises OSError."""
-        return f" @{self._prefix(fact)}".encode() in SOCKET_TABLE.read_bytes()
+        return self.number_of(fact) is not None
 
     def _prefix(self, fact: str) -> str:
         return f"kittiwake/{hmac.new(self._secret, f'sibling {fact}'.encode(), hashlib.sha256).hexdigest()[:32]}/"

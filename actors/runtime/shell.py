@@ -212,10 +212,6 @@ class Shell:
         self._ticker = self._loop.call_later(TICK_S, self._tick)
         return bound
 
-    async def bind_clients(self) -> tuple[str, int]:
-        """Bind the client port and return its address. Clients are accepted only once the state machine says so."""
-        return await self.clients.bind()
-
     def held_bytes(self) -> int:
         """Return the number of bytes that connected peers have not yet acknowledged."""
         return self.lanes.held_bytes()

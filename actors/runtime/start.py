@@ -16,6 +16,7 @@ from secrets import token_bytes, token_hex
 from typing import TYPE_CHECKING, NamedTuple
 
 from actors.listener.certificate_files import CertificateFiles
+from actors.listener.clients import Clients
 from actors.listener.mqtt_listeners import bind_listeners
 from actors.listener.mqtt_socket import WebRules
 from actors.listener.open_files import fit_to_open_files, possible_connections
@@ -198,8 +199,7 @@ async def start_role(
 
     Args:
         host: The address at which other slices reach this one.
-        client_address: The previous incarnation's client address, optionally followed by a space and its MQTT address.
-            If empty, the configured ports are used.
+        client_address: The previous incarnation's `Join.client_addresses`. If empty, the configured ports are used.
         created: Receives the shell before the saved data is loaded, which waits while the store is unavailable.
         handover: The slices that share this event loop, if there are any.
 
@@ -235,21 +235,18 @@ async def start_role(
     )
     created(shell)
     shell.clients.gathering.wait_ms = config.flow.gather_ms
-    clients_connect_to = mqtt_address = metrics_address = ""
+    own = shared = ("", "")
+    metrics_address = ""
     try:
         lane_port = await shell.listen(host, settings=config.lanes)
-        if serves_clients:
+        if point is not None:
             await shell.clients.configure(config.client_port, secret)
-            client_host, client_port = await shell.bind_clients()
-            clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"
-            mqtt = _mqtt_port(peer.slot, config, client_address)
-            rules = WebRules(config.mqtt.origins, mqtt_limits(config).packet_bytes + config.client_limits.frame_bytes)
-            await bind_listeners(shell.clients, config, peer.slot, rules, tls_of)
-            if mqtt is not None:
-                client_host, client_port = await shell.clients.bind_mqtt(
-                    mqtt.host, mqtt.port, rules, or_any=mqtt.or_any
-                )
-                mqtt_address = f"{_named_host(client_host, host)}:{client_port}"
+            if shell.clients.is_shared:
+                point.parts.login.is_shared = True
+                known = " ".join(client_address.split(" ")[2:])
+                own = shared = await _bind_ports(shell.clients, config, 0, known, host, tls_of)
+            if not shell.clients.is_shared or (peer.slot and not config.client_port.is_shared):
+                own = await _bind_ports(shell.clients, config, peer.slot, client_address, host, tls_of)
         if config.metrics.enabled:
             exporter = Exporter(config.metrics, lambda: _series(role, shell, config), host=host)
             shell.companions.append(exporter)
@@ -265,7 +262,7 @@ async def start_role(
     except BaseException:  # including cancellation while it waits for the store
         await shell.stop()
         raise
-    join = Join(incarnation, host, lane_port, clients_connect_to, os.getpid(), metrics_address, mqtt_address)
+    join = Join(incarnation, host, lane_port, own[0], os.getpid(), metrics_address, own[1], *shared)
     role = Role(peer, join, machine, config, measures)
     shell.handler = role
     if may_idle(config):
@@ -279,7 +276,25 @@ async def start_role(
     any_incarnation = 0
     shell.perform([Connect(Member(*COORDINATOR_PEER, any_incarnation, *coordinator))])
     shell.companions.append(CoordinatorFollower(shell, lambda: find_coordinator(config, secret), failed))
-    return shell, role, clients_connect_to
+    return shell, role, join.client_address
+
+
+async def _bind_ports(
+    clients: Clients, config: Config, slot: int, known: str, lane_host: str, tls_of: Callable[[str], TlsFiles | None]
+) -> tuple[str, str]:
+    """Bind all ports with this slot number, and return the addresses for SDK and MQTT clients.
+
+    The ports of slot 0 are the configured ones, and only they can be shared. That slot gets no other port instead,
+    because no firewall or container would expose it.
+    """
+    host, port = await clients.bind(_client_port(slot, config, known), is_own=slot > 0)
+    sdk_address = f"{_named_host(host, lane_host)}:{port}"
+    rules = WebRules(config.mqtt.origins, mqtt_limits(config).packet_bytes + config.client_limits.frame_bytes)
+    await bind_listeners(clients, config, slot, rules, tls_of)
+    if (mqtt := _mqtt_port(slot, config, known)) is None:
+        return sdk_address, ""
+    host, port = await clients.bind_mqtt(mqtt.host, mqtt.port, rules, or_any=mqtt.or_any, is_own=slot > 0)
+    return sdk_address, f"{_named_host(host, lane_host)}:{port}"
 
 
 def _prepare_connection_point(machine: Machine, measures: Measures, config: Config, secret: bytes) -> ConnectionPoint:
@@ -311,8 +326,7 @@ def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
     """
     configured = config.client_port
     if known and not configured.is_shared:
-        host, _, port = known.partition(" ")[0].rpartition(":")
-        return configured.host if configured.host in EVERYWHERE else host, int(port)
+        return configured.host, int(known.partition(" ")[0].rpartition(":")[2])
     return configured.host, configured.port_of(configured.port, slot)
 
 
@@ -332,7 +346,7 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
     settings, configured = config.mqtt, config.client_port
     if not settings.enabled or (settings.port is None and settings.listeners):
         return None
-    former = known.partition(" ")[2]
+    former = known.partition(" ")[2].partition(" ")[0]
     if former and not configured.is_shared:
         return MqttPort(*_client_port(slot, config, former), or_any=settings.port is None)
     if settings.port is not None:

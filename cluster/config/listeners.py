@@ -60,30 +60,31 @@ class ClientPort(ListeningPort, frozen=True):
 
     host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
     `insecure`.
-    port: Connection point k listens on port + k, unless the ports are `shared`. 0 picks any free port.
+    port: The port that the connection points listen on; see `shared`. 0 picks any free port.
     tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
     issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a
     connection point, and are reloaded within a minute of a change. `kittiwake tls new` creates files for testing.
     insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
     terminates TLS), or without both (true).
-    shared: true makes all connection points listen on the same `port`, `mqtt.port` and `mqtt.listeners` ports, also on
-    one machine (Linux only). A client is forwarded to its durable session inside the cluster instead of redirected.
+    shared: With null, all connection points listen on `port`, `mqtt.port` and the ports of `mqtt.listeners`, and
+    connection point k also on each port + k. true opens only the shared ports, and false only port + k. Sharing needs
+    Linux; elsewhere null means false.
     advertise: The `HOST:PORT` at which SDK clients reach the cluster: a load balancer, or a name with several
-    addresses. Clients are given no other address. It implies `shared`.
+    addresses. Clients are given no other address. It implies `shared: true`.
     proxies: Addresses or networks of load balancers that report each client's address. Their connections to the SDK
     port and all MQTT ports must begin with a PROXY protocol header (version 1 or 2).
     ready_port: A port on `host` that answers `GET /ready` in plain HTTP, with 200 while a connection point on that
-    machine can serve clients. It requires shared ports. null opens no such port.
+    machine can serve clients. It requires `shared: true`. null opens no such port.
     """
 
-    shared: bool = False
+    shared: bool | None = None
     advertise: str | None = None
     proxies: list[str] = []
     ready_port: Annotated[int, Meta(ge=1, le=65535)] | None = None
 
     @property
     def is_shared(self) -> bool:
-        """Whether all connection points listen on the same ports."""
+        """Whether all connection points listen on the same ports, and on no others."""
         return self.shared or self.advertise is not None
 
     def port_of(self, first: int, slot: int) -> int:
@@ -96,7 +97,7 @@ class MqttListener(ListeningPort, frozen=True):
 
     host: The address to listen on. `*` means all IPv4 and IPv6 addresses. A non-loopback address requires `users` and
     `tls`, or `insecure`.
-    port: Connection point k listens on port + k, unless `client_port.shared` is set.
+    port: The port that the connection points listen on; see `client_port.shared`.
     tls: `{certificate: FILE, key: FILE}` enables TLS, as in `client_port.tls`. null serves plain TCP.
     insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`), or without both (true).
     name: The name by which `listeners` in the users file refers to this listener. null uses the port number.
@@ -167,7 +168,7 @@ class MqttSettings(Settings, frozen=True):
     host and TLS settings of `client_port`.
 
     enabled: false disables the MQTT port and all `listeners`.
-    port: Connection point k listens on port + k, unless `client_port.shared` is set. 0 picks any free port. With null,
+    port: The port that the connection points listen on; see `client_port.shared`. 0 picks any free port. With null,
     a loopback `client_port.host` uses 1883 (or any free port if 1883 is in use), and any other host opens no MQTT port.
     If there are `listeners`, null opens only those.
     listeners: More MQTT ports, each like `{host: 0.0.0.0, port: 8883, tls: {certificate: FILE, key: FILE}}`.

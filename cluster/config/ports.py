@@ -10,7 +10,7 @@ from cluster.config.sections import Config
 MQTT_PORT = 1883
 MAIN_PORTS = ("client_port", "mqtt.port")
 """The keys under which `port_collisions` reports the SDK port and the main MQTT port."""
-PORT_PER_SLOT = "connection point k listens on port + k, unless client_port.shared is set"
+PORT_PER_SLOT = "connection point k listens on port + k, unless client_port.shared is true"
 
 
 def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[str, str]]:
@@ -26,7 +26,7 @@ def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[st
     for name, host, first in ports:
         if not first:
             continue
-        numbers = {clients.port_of(first, slot) for slot in slots}
+        numbers = {clients.port_of(first, slot) for slot in (*slots, *([0] if clients.shared is None else []))}
         key = f"{name}.port" if name in config.mqtt_listeners else name
         for other, other_host, other_numbers in taken:
             if not numbers.isdisjoint(other_numbers) and _share_an_address(host, other_host):
@@ -34,10 +34,14 @@ def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[st
         taken.append((name, host, numbers))
 
 
-def ports_of_slot_zero(config: Config, addresses: str) -> list[int]:
-    """Return the configured ports that only connection point 0 serves, given its `StoredState.client_addresses`."""
+def ports_of_slot_zero(config: Config, addresses: str, slot: int = 0) -> list[int]:
+    """Return the fixed ports that depend on connection point 0 unless they are shared by default.
+
+    Args:
+        addresses: The `Join.client_addresses` of `slot`. They show whether it has fallen back to a free port.
+    """
     bound = {address.rpartition(":")[2] for address in addresses.split()}
-    main = [port for port in (config.client_port.port, config.mqtt.port or MQTT_PORT) if str(port) in bound]
+    main = [port for port in (config.client_port.port, config.mqtt.port or MQTT_PORT) if str(port + slot) in bound]
     ports = {*main, *(one.port for one in config.mqtt_listeners.values())} - {0}
     return [] if config.client_port.is_shared else sorted(ports)
 

@@ -97,7 +97,6 @@ class ConnectionPoint:
         )
         self._sockets = parts.connections.sockets
         self._forwarded = ForwardedClients(parts.membership, parts.channel, parts.connections, self._turns)
-        self._forwards_sdk = config.client_port.is_shared
         self._mqtt = MqttClients(
             config,
             parts.clock,
@@ -233,7 +232,7 @@ class ConnectionPoint:
         endpoint: MqttEndpoint | SdkEndpoint
         if event.protocol == MQTT:
             endpoint = self._mqtt.endpoint(event)
-        elif self._forwards_sdk:
+        elif self.parts.login.is_shared:
             endpoint = ForwardingSdkEndpoint(event, self._clock, self._out, connections, self._turns, self._forwarded)
         else:
             endpoint = SdkEndpoint(event, self._clock, self._out, connections, self._turns)

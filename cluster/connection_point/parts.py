@@ -311,7 +311,7 @@ class Parts:
             takeovers=self.takeovers,
         )
         self.login.referrals.announcers = interest.known.by_client
-        self.availability = Availability(out, self.login, is_shared=config.client_port.is_shared)
+        self.availability = Availability(out, self.login)
         self.advertised = config.client_port.advertise
         """The only address that clients may be sent to; None to name the other connection points."""
 

@@ -88,8 +88,7 @@ class Arrivals:
             self._roster.send_definitions(peer)
             self._roster.send_users(peer)  # it has clients, and may have missed an update
         if join.client_address:
-            addresses = f"{join.client_address} {join.mqtt_address}".rstrip()
-            shared.stored.client_addresses[peer.slot] = addresses  # persisted before the slice enters a view
+            shared.stored.client_addresses[peer.slot] = join.client_addresses  # persisted before it enters a view
         if shared.state is State.GATHERING:
             self._begin_if_all_are_there()
         elif shared.state is State.RESUMING:

@@ -8,6 +8,8 @@ from typing import Any
 
 import msgspec
 
+from cluster.config import Config
+from cluster.config.ports import ports_of_slot_zero
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
@@ -23,14 +25,18 @@ from cluster.health import (
     sink_flow,
     start_faults,
 )
+from cluster.messages import CONNECTION_POINT, Peer
 
 
 class HealthWatch:
     """Remembers when things happened, which the counters and states alone do not show."""
 
-    def __init__(self, shared: SharedState, sinks: SinkReports, pipeline: PipelineReports, gate: StartGate) -> None:
+    def __init__(
+        self, shared: SharedState, config: Config, sinks: SinkReports, pipeline: PipelineReports, gate: StartGate
+    ) -> None:
         self.pipeline = pipeline
         self._shared = shared
+        self._config = config
         self._sinks = sinks
         self._gate = gate
         self._lost_ms: dict[str, int] = {}
@@ -80,9 +86,22 @@ class HealthWatch:
         return [
             *broker_faults(status, {name: self._age_s(at_ms) for name, at_ms in self._lost_ms.items()}),
             *start_faults(gate["waiting"], gate["missed"], self._age_s(self._gate.opened_ms)),
+            *self._closed_ports(),
             *faults_of(self._flows()),
             *self.host_faults(),
         ]
+
+    def _closed_ports(self) -> Iterator[Fault]:
+        """Yield a fault if the cluster has neither shared ports nor slot 0, as after sharing is turned off."""
+        shared = self._shared
+        slot = 0 if shared.view is None else min(shared.view.connection_points)
+        join = shared.records[Peer(CONNECTION_POINT, slot)].join if slot else None
+        if join is None or join.shared_client_address:
+            return
+        if ports := ports_of_slot_zero(self._config, join.client_addresses, slot):
+            text = f"no connection point serves port {' or '.join(map(str, ports))}"
+            advice = f"run `kittiwake replace connection_point {slot}`; the replacement takes the configured ports"
+            yield Fault("broker", "ports", "problem", text, advice)
 
     def _age_s(self, at_ms: int) -> float:
         return (self._shared.now_ms - at_ms) / 1000

@@ -173,7 +173,7 @@ class Coordinator:
         self.reloads = Reloads(shared, config, roster, conditions)
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
-        self.health = HealthWatch(shared, self.sinks, self.pipeline, self._gate)
+        self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate)
         self._requests = OperatorRequests(
             shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self.health
         )

@@ -179,7 +179,6 @@ class Recoveries:
         )
         self._leavers.remove_stopped()
         self._leavers.stop_departed()
-        self._scaling.report_closed_ports()
         if self._configured != {COPIES: 1} | shared.stored.configured:  # older data directories omit the copies
             self._scaling.scale_as_configured(self._configured)
         self._steps.advance()

@@ -116,13 +116,6 @@ class ScaleRequests:
             self._operations.end("aborted", f"the configuration asks for {asked}: {error}")
             self._shared.out.append(Log(f"cannot scale to the configured {asked}: {error}"))
 
-    def report_closed_ports(self) -> None:
-        """Log that no connection point serves the configured ports, as after `client_port.shared` is turned off."""
-        port, first = self._config.client_port, min(self._shared.stored.wanted[CONNECTION_POINT])
-        if first and port.port and not port.is_shared:
-            remedy = f"run `kittiwake replace connection_point {first}`, or set client_port.shared"
-            self._shared.out.append(Log(f"the configured ports are closed without connection_point 0; {remedy}"))
-
     def plan(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return what `scale` would do with these arguments, without doing it."""
         target, strategy = self._target(arguments)
@@ -199,10 +192,16 @@ class ScaleRequests:
 
     def pinned(self) -> dict[Peer, str]:
         """Return the slices that must not leave the cluster, each with the reason."""
-        ports = ports_of_slot_zero(self._config, self._shared.stored.client_addresses.get(0, ""))
+        shared = self._shared
+        is_shared = any(one.join and one.join.shared_client_address for one in shared.records.values())
+        if is_shared and len(shared.machines.known) <= 1:
+            return {}
+        # Only `shared: true` tells us that the clients can reach another machine.
+        where = "may run on another machine" if is_shared else "listens on other ports"
+        ports = ports_of_slot_zero(self._config, shared.stored.client_addresses.get(0, ""))
         reason = (
             f"removing connection_point 0 would close port {' and '.join(map(str, ports))} for good, because its "
-            "replacement listens on other ports; set client_port.shared and restart the cluster first"
+            f"replacement {where}; set client_port.shared to true and restart the cluster first"
         )
         return {Peer(CONNECTION_POINT, 0): reason} if ports else {}
 

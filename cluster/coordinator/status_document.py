@@ -124,6 +124,9 @@ class StatusDocument:
                 "heard_ms_ago": self._shared.now_ms - record.heard_ms,
                 "counters": record.counters,
             }
+            if record.join.shared_client_address:
+                row["shared_client_address"] = record.join.shared_client_address
+                row["shared_mqtt_address"] = record.join.shared_mqtt_address or None
         elif record.counters:  # it is waiting for the store
             row["counters"] = record.counters
         return row

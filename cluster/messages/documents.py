@@ -58,6 +58,9 @@ class MemberStatus(TypedDict):
     address: NotRequired[str]
     client_address: NotRequired[str | None]
     mqtt_address: NotRequired[str | None]
+    shared_client_address: NotRequired[str]
+    """The address that this connection point shares with the others of its machine, and that outlasts it."""
+    shared_mqtt_address: NotRequired[str | None]
     metrics_address: NotRequired[str | None]
     heard_ms_ago: NotRequired[int]
     counters: NotRequired[dict[str, int]]

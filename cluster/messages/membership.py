@@ -24,6 +24,16 @@ class Join(Message, frozen=True, array_like=True, tag=20, gc=False):
     """The `host:port` of the metrics endpoint, or ""."""
     mqtt_address: str = ""
     """The `host:port` for MQTT clients, or ""."""
+    shared_client_address: str = ""
+    """The SDK address that the machine's connection points share, or "". It may equal `client_address`."""
+    shared_mqtt_address: str = ""
+    """The same for MQTT clients."""
+
+    @property
+    def client_addresses(self) -> str:
+        """The addresses that the next incarnation listens on again, separated by single spaces."""
+        shared = f"{self.shared_client_address} {self.shared_mqtt_address}"
+        return f"{self.client_address} {self.mqtt_address} {shared}".rstrip()
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -17,10 +17,9 @@ from cluster.messages import ServeClients, SuspendClients
 class Availability:
     """Emits the instructions that open and close a connection point's ports."""
 
-    def __init__(self, out: Output, login: Login, *, is_shared: bool) -> None:
+    def __init__(self, out: Output, login: Login) -> None:
         self._out = out
         self._login = login
-        self._is_shared = is_shared
         self.may_serve = self._is_cut_off = False
         self._sent: ServeClients | SuspendClients | None = None
 
@@ -37,9 +36,9 @@ class Availability:
     def update(self) -> None:
         """Open or close the ports if the state has changed."""
         wanted: ServeClients | SuspendClients | None = ServeClients() if self.may_serve else None
-        if self._is_shared and self._is_cut_off:
+        if self._login.is_shared and self._is_cut_off:
             wanted = SuspendClients("cut off")
-        elif self._is_shared and self._login.is_closed:
+        elif self._login.is_shared and self._login.is_closed:
             wanted = SuspendClients("leaving")
         if wanted is not None and wanted != self._sent:
             self._sent = wanted

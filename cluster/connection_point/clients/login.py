@@ -77,8 +77,9 @@ class Login:
         self._takeovers = takeovers
         self._clock = clock
         self._flow = config.flow
-        self._is_shared = config.client_port.is_shared
-        self._hold_ms = min(HOLD_MS, config.client_limits.login_ms * 4 // 5) if self._is_shared else -1
+        self.is_shared = config.client_port.is_shared
+        """Whether ports are shared. The shell sets this if it shares them by default, which not every system can."""
+        self._hold_ms = min(HOLD_MS, config.client_limits.login_ms * 4 // 5)
         self._membership = membership
         self._table = table
         self._out = out
@@ -365,9 +366,9 @@ class Login:
             if home == self._membership.slot:
                 self._not_begun(client_id)
             return None
-        if self._is_shared and not self._is_member(home):
+        if self.is_shared and not self._is_member(home):
             address = ""
-        is_away = home != self._membership.slot and not address
+        is_away = self.is_shared and home != self._membership.slot and not address
         if is_away and self._clock.now_ms - connection.since_ms <= self._hold_ms and not self.is_closed:
             self._held[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
             return None
@@ -377,7 +378,7 @@ class Login:
                 # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
                 connection.home = None if self.is_closed else home
                 reason = f"the durable session lives at {Peer(CONNECTION_POINT, home)}"
-                bye = Bye("redirect", reason, "" if self._is_shared else address)
+                bye = Bye("redirect", reason, "" if self.is_shared else address)
             elif home < 0:
                 bye = Bye("unavailable", "where the durable session lives is not known yet")
             else:

@@ -156,7 +156,8 @@ PATIENT = Timing(role_lost_ms=60_000)
 
 @asynccontextmanager
 async def sockets(**sections: Any) -> AsyncIterator[Sockets]:
-    sections = {"timing": PATIENT, "client_port": ClientPort(port=0), **sections}
+    # Unshared ports let `doors[k]` reach slot k, and keep two clusters apart although they have the same secret.
+    sections = {"timing": PATIENT, "client_port": ClientPort(port=0, shared=False), **sections}
     with tempfile.TemporaryDirectory() as directory:
         config = Config(data_directory=directory, **sections)
         cluster = Sockets(config, Path(directory))

@@ -5,11 +5,8 @@ import pytest
 from cluster.config import config_from
 from cluster.config.ports import ports_of_slot_zero
 from cluster.errors import KittiwakeError
-from cluster.messages import Log
 from cluster.testing import LocalCluster
 from tests.support.cluster.faults import (
-    connection_points_of,
-    crash,
     machine_of,
 )
 from tests.support.conversation import conversation
@@ -59,14 +56,3 @@ async def test_scaling_in_is_refused_until_the_data_fit(gauge, setting):
         await local.admin.scale(matchers=2)
         await local.admin.configuration({setting: 8 << 30})
         assert (await local.admin.scale(connection_points=1))["state"] == "done"
-
-
-@conversation
-async def test_a_cluster_that_returns_without_slot_zero_reports_its_closed_ports():
-    async with LocalCluster() as local:
-        await local.admin.replace("connection_point", 0)
-        logged = []
-        local._assembly.instruct = lambda _, given: logged.extend(one for one in given if type(one) is Log) or given
-        crash(local, *connection_points_of(local))
-        await until(lambda: local.status()["recovered"])
-        assert any("`kittiwake replace connection_point 1`" in one.text for one in logged)

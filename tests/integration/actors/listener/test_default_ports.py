@@ -1,0 +1,137 @@
+"""Without any setting, the configured ports serve for as long as the cluster does."""
+
+import asyncio
+import socket
+
+import pytest
+
+from actors.edge.broker import single_process_broker
+from actors.listener import siblings
+from actors.listener.clients import Clients
+from actors.runtime import start
+from actors.startup.addresses import member_addresses
+from cluster.client import connect
+from cluster.config import ClientPort, Config, Layers, MqttListener, MqttSettings
+from cluster.errors import KittiwakeError
+from cluster.messages import CONNECTION_POINT, Peer
+from tests.support.brokers.listeners import free_ports
+from tests.support.brokers.shells import LOOPBACK, PATIENT, sockets
+from tests.support.conversation import conversation
+from tests.support.mqtt.device import Device
+from tests.support.waiting import until
+
+TWO = Layers(connection_points=2)
+
+
+def ports_in(cluster):
+    """Return the SDK and MQTT ports that `kittiwake status` names."""
+    status = cluster.coordinator.status()
+    addresses = [one for key in ("client_address", "mqtt_address") for one in member_addresses(status, key)]
+    return [int(one.rpartition(":")[2]) for one in addresses]
+
+
+async def reached(cluster, port):
+    """Return (slot, is_pinned) for the places at which 30 connections to a port arrive."""
+
+    def accepted():
+        shells = cluster.shells.items()
+        return [(peer.slot, one.is_pinned) for peer, shell in shells for one in shell.clients.sockets.values()]
+
+    writers = [(await asyncio.open_connection(LOOPBACK, port))[1] for _ in range(30)]
+    await until(lambda: len(accepted()) == 30)
+    found = set(accepted())
+    for writer in writers:
+        writer.close()
+    await until(lambda: not accepted())
+    return found
+
+
+@pytest.mark.full
+@conversation
+async def test_all_configured_ports_are_shared_beside_those_per_slice():
+    ports = sdk, mqtt, listener = free_ports(3)
+    settings = MqttSettings(port=mqtt, listeners=[MqttListener(port=listener)])
+    async with sockets(client_port=ClientPort(port=sdk), mqtt=settings) as cluster:
+        await cluster.admin.replace(CONNECTION_POINT, 0)
+        assert ports_in(cluster) == [sdk, mqtt]
+        assert not cluster.coordinator.faults()
+        for port in ports:
+            assert await reached(cluster, port) == {(1, False)}
+        await cluster.admin.scale(connection_points=2)
+        for port in ports:
+            assert await reached(cluster, port) == {(0, False), (1, False)}
+            assert await reached(cluster, port + 1) == {(1, True)}
+
+
+@pytest.mark.full
+@conversation
+async def test_chosen_ports_outlast_a_replacement_and_a_crash(monkeypatch):
+    with socket.create_server((LOOPBACK, free_ports(1)[0])) as other:
+        monkeypatch.setattr(start, "MQTT_PORT", other.getsockname()[1])
+        async with sockets(client_port=ClientPort(port=0)) as cluster:
+            ports, peer = ports_in(cluster), Peer(CONNECTION_POINT, 1)
+            await cluster.admin.replace(CONNECTION_POINT, 0)
+            await cluster.die(peer)
+            await until(lambda: peer in cluster.shells and cluster.shells[peer].clients.acceptor.is_open)
+            assert ports_in(cluster) == ports
+            for port in ports:
+                assert await reached(cluster, port) == {(1, False)}
+
+
+@pytest.mark.full
+@conversation
+async def test_a_durable_session_of_slot_zero_is_reached_through_any_port():
+    async with sockets(client_port=ClientPort(port=0), mqtt=MqttSettings(enabled=False)) as cluster:
+        async with connect(cluster.doors[0], client_id="lab", durable=True) as client:
+            await client.subscribe("n > 0")
+        await cluster.admin.scale(connection_points=2)
+        for address in member_addresses(cluster.coordinator.status(), "client_address", per_slice=True):
+            async with connect(f"kittiwake://{address}", client_id="lab", durable=True) as client:
+                assert (len(client.held), client.url) == (1, f"kittiwake://{address}")
+
+
+@conversation
+async def test_a_second_broker_on_the_port_is_refused():
+    first, second = (Clients(lambda _: None, (LOOPBACK, 0)) for _ in range(2))
+    await first.configure(ClientPort(), b"first")
+    await second.configure(ClientPort(), b"second")
+    address = await first.bind()
+    with pytest.raises(OSError, match="already in use"):
+        await second.bind(address)
+    first.close()
+    second.close()
+
+
+@pytest.mark.full
+@conversation
+async def test_without_linux_each_connection_point_has_only_its_own_ports(monkeypatch, tmp_path):
+    monkeypatch.setattr(siblings, "SOCKET_TABLE", tmp_path / "missing")
+    (port,) = free_ports(1)
+    async with sockets(client_port=ClientPort(port=port), mqtt=MqttSettings(enabled=False), layers=TWO) as cluster:
+        assert ports_in(cluster) == [port, port + 1]
+        assert await reached(cluster, port) == {(0, True)}
+        with pytest.raises(KittiwakeError, match=f"would close port {port}"):
+            await cluster.admin.replace(CONNECTION_POINT, 0)
+
+
+@pytest.mark.full
+@conversation
+async def test_after_a_restart_without_slot_zero_the_ports_serve_or_the_cluster_is_unhealthy(tmp_path):
+    sdk, mqtt = sorted(free_ports(2))
+
+    def started(shared):
+        ports = {"client_port": ClientPort(port=sdk, shared=shared), "mqtt": MqttSettings(port=mqtt)}
+        return single_process_broker(Config(data_directory=str(tmp_path), timing=PATIENT, **ports))
+
+    async with started(None) as broker:
+        await broker.admin.replace(CONNECTION_POINT, 0)
+    async with started(None) as broker:
+        assert (broker.endpoints, broker.coordinator.faults()) == ([f"kittiwake://{LOOPBACK}:{sdk}"], [])
+        await Device().connect(mqtt)
+        await Device.close_all()
+    async with started(False) as broker:
+        (fault,) = broker.coordinator.faults()
+        assert fault.text == f"no connection point serves port {sdk} or {mqtt}"
+        assert "`kittiwake replace connection_point 1`" in fault.advice
+        await broker.admin.replace(CONNECTION_POINT, 1)
+        assert not broker.coordinator.faults()
