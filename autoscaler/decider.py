@@ -14,6 +14,7 @@
     rate           limit the change per period
     together       grow at once if another layer's growth requires it; do not shrink before a dependent layer does
     limits         clamp to min_replicas and max_replicas
+    budgets        keep enough connection points for their sessions, queues and other limits
     grid           change the matchers' partitions and copies at the same size (`stages/partitioning.py`)
     transition     resize all layers at once, within the free capacity and outside excluded periods
 

@@ -43,10 +43,15 @@ LIMIT_GAUGE = "limit_used_percent:"
 """The start of the keys under which a connection point reports the limits that it has nearly reached."""
 REFUSING_GAUGE = "limit_refusing:"
 """The same for those of them that have refused or dropped something within RECENT_S."""
+QUOTA_USED_GAUGE, QUOTA_LIMIT_GAUGE = "quota_used:", "quota_limit:"
+"""Followed by `SETTING:SUBJECT`, the use and the size of a quota, such as that of one user."""
 NEAR_PERCENT = 80
+MEMORY = "the memory of the machine or container"
+MEMORY_ADVICE = "add memory, or lower durable.total_bytes, durable.session_bytes, folding.bytes and valid.bytes"
 OPEN_FILES = "the open-file limit"
 """Takes the place of the setting `client_limits.connections` where it allows fewer connections."""
 OPEN_FILES_ADVICE = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE with systemd), and restart the broker"
+_SYSTEM_ADVICE = {OPEN_FILES: OPEN_FILES_ADVICE, MEMORY: MEMORY_ADVICE}
 OF_CLIENT = "client "
 
 Kind = Literal["broker", "sink", "condition", "uplink", "link", "pipeline"]
@@ -132,12 +137,12 @@ class LimitUse(NamedTuple):
     @property
     def text(self) -> str:
         state = "reached" if self.percent >= 100 else f"{self.percent} % used"
-        name = self.setting if self.setting == OPEN_FILES else f"the limit {self.setting}"
+        name = self.setting if self.setting in _SYSTEM_ADVICE else f"the limit {self.setting}"
         return f"{name} is {state}" + (f" by {self.subject}" if self.subject else "")
 
     @property
     def advice(self) -> str:
-        return OPEN_FILES_ADVICE if self.setting == OPEN_FILES else f"raise {self.setting}, and run `kittiwake reload`"
+        return _SYSTEM_ADVICE.get(self.setting, f"raise {self.setting}, and run `kittiwake reload`")
 
 
 def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault]:

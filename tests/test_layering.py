@@ -45,6 +45,7 @@ PARTS = {"verdict": "admin", "pipeline_status": "health"}
 
 EDGES = (
     "cluster.helpers.files",
+    "cluster.helpers.resources",
     "cluster.client",
     "cluster.sdk",
     "cluster.testing",

@@ -12,9 +12,12 @@ from typing import TYPE_CHECKING
 from actors.admin_client import open_admin
 from actors.extras import missing_extra
 from cluster.config import ClientLimits, Config
+from cluster.config.sections import SESSION_BYTES
 from cluster.errors import KittiwakeError
 from cluster.folding.hints import subscription_hints
-from cluster.health import OPEN_FILES_ADVICE
+from cluster.health import MEMORY, MEMORY_ADVICE, OPEN_FILES_ADVICE
+from cluster.helpers.quantities import size_text
+from cluster.helpers.resources import usable_memory
 from cluster.uplink.privacy.settings import ALL, NONE
 
 if TYPE_CHECKING:
@@ -35,7 +38,7 @@ def config_warnings(site: Site, defined: Collection[str] = ()) -> list[str]:
     """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
     config = site.config
     found = (*_of_filters(site, defined), *_of_pipeline(config), *_of_extras(config), *_of_open_files(config))
-    return [f"{key}: {warning}" for key, warning in found]
+    return [f"{key}: {warning}" for key, warning in (*found, *_of_memory(config))]
 
 
 async def start_warnings(site: Site) -> list[str]:
@@ -86,6 +89,13 @@ def _of_open_files(config: Config) -> Iterator[tuple[str, str]]:
     possible = possible_connections(wanted)
     if possible < (FEW_CONNECTIONS if wanted == ClientLimits().connections else wanted):
         yield "client_limits.connections", f"the open-file limit allows only {possible:,}; {OPEN_FILES_ADVICE}"
+
+
+def _of_memory(config: Config) -> Iterator[tuple[str, str]]:
+    each = config.durable.total_bytes + config.folding.bytes + config.valid.bytes
+    total = config.layers.connection_points * (each + config.durable.session_limit[0] * SESSION_BYTES)
+    if config.ray.address is None and total > (usable := usable_memory()[0]):
+        yield "memory", f"the budgets allow {size_text(total)}, but {MEMORY} is {size_text(usable)}; {MEMORY_ADVICE}"
 
 
 def _of_extras(config: Config) -> Iterator[tuple[str, str]]:

@@ -7,7 +7,6 @@ import io
 import secrets
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from os import cpu_count
 
 from msgspec.structs import replace
 
@@ -15,6 +14,7 @@ from actors.commands.failures import CommandFailure
 from actors.commands.user_change import parse_users
 from actors.commands.user_table import UserRow, UserTable, listed
 from cluster.helpers.quantities import plural
+from cluster.helpers.resources import whole_cores
 from cluster.readings.formulas import text_cell
 from cluster.users.document import User
 from cluster.users.editing import names_in, with_users
@@ -63,7 +63,7 @@ class UserImport:
 
     def make_secrets(self) -> str | None:
         """Hash the passwords, and generate the other new users' secrets. Return those as CSV, or None."""
-        with ThreadPoolExecutor(min(HASH_THREADS, cpu_count() or 1)) as pool:
+        with ThreadPoolExecutor(min(HASH_THREADS, whole_cores())) as pool:
             self._secrets = dict(pool.map(_hashed, self._passwords))
         made = {
             row.name: made_secret(secrets.token_bytes(MADE_BYTES))

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -32,7 +31,6 @@ from actors.demo.growth import EAGER, Growth
 from actors.demo.oracle import Oracle, Source
 from actors.demo.tally import DeliveryComparison, DeliveryTally, verify
 from actors.publishing import Refused, publish_all
-from actors.runtime.node import available_cores
 from actors.startup.run_files import running_at
 from actors.status_text import lost_members
 from actors.text_table import aligned
@@ -40,6 +38,7 @@ from cluster.config import ClientPort, Config, StoreSettings, Timing, load_confi
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.helpers.quantities import plural
+from cluster.helpers.resources import usable_cores, whole_cores
 from cluster.messages.documents import OperationStatus
 from cluster.output.disk import LocalDisk
 from cluster.output.running_lock import wait_for_lock
@@ -153,7 +152,7 @@ async def demo(
         config = with_output(config, report / OUTPUT, show)
     check_page(config)
     started = time.perf_counter()
-    with Oracle(source, [interest.filter for interest in interests], min(4, os.cpu_count() or 1)) as oracle:
+    with Oracle(source, [interest.filter for interest in interests], min(4, whole_cores())) as oracle:
         async with web_child(config, show) as page, AsyncExitStack() as stack:
             if page is not None:
                 page.announce(matchers=0)
@@ -180,7 +179,7 @@ async def demo(
 
             live = _live_line if sys.stderr.isatty() else _live_log
             growth = Growth(broker.admin, config.layers.matchers, lambda: _share(readings, limit), show_between)
-            splits = is_own and available_cores() > 1  # with one core, a cluster does not split
+            splits = is_own and usable_cores()[0] >= 2  # with one core, a cluster does not split
             shrinks = report is not None
             right = await play(
                 broker.endpoints,

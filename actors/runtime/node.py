@@ -8,6 +8,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from cluster.helpers.resources import affinity, usable_cores
+
 STAT: Final = Path("/proc/stat")
 SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
 
@@ -20,17 +22,16 @@ COUNTED: Final = 8
 """Number of leading fields of a CPU line in /proc/stat that add up to the core's total time."""
 
 
-def available_cores() -> int:
-    mine = _mine()
-    return (os.cpu_count() or 1) if mine is None else len(mine)
-
-
-def busy_cores(path: Path = STAT) -> tuple[int, int] | None:
+def busy_cores(path: Path = STAT) -> tuple[int, float] | None:
     """Return the cumulative busy time of this process's cores in microseconds, and the number of those cores.
 
-    Returns None if /proc/stat is missing or does not list exactly these cores. A call takes about 100 µs.
+    Under a CPU quota, these are the use and the size of the quota. Otherwise, returns None if /proc/stat is missing or
+    does not list exactly these cores.
     """
-    mine = _mine()
+    cores, charged_us = usable_cores()
+    if charged_us is not None:
+        return charged_us, cores
+    mine = affinity()
     if mine is None:
         return None
     found = busy = total = 0
@@ -50,7 +51,7 @@ def busy_cores(path: Path = STAT) -> tuple[int, int] | None:
         return None
     if found != len(mine) or not total:  # in a container, the file may be empty or number the cores differently
         return None
-    return busy * 1_000_000 // os.sysconf("SC_CLK_TCK"), found
+    return busy * 1_000_000 // os.sysconf("SC_CLK_TCK"), cores
 
 
 def resident_bytes() -> int:
@@ -60,11 +61,6 @@ def resident_bytes() -> int:
     except OSError:
         # Without /proc, only the peak value is available.
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-
-
-def _mine() -> set[int] | None:
-    """Return this process's CPU affinity, or None if the platform does not provide it."""
-    return os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else None
 
 
 def waited_for_core_ns(path: Path = SCHEDSTAT) -> int:

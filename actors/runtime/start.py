@@ -39,6 +39,7 @@ from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT
 from cluster.coordinator.records import State
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
+from cluster.helpers.resources import usable_memory
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
@@ -80,6 +81,7 @@ class Clocked:
         self._machine = machine
         self._measures = measures
         self._now_ms = 0
+        self._measured_ms, self._useful_ns = time.monotonic_ns() // 1_000_000, 0
         self._frozen_at_ms = 0
         self._behind_ms = 0  # the total time for which the clock was frozen
         self.waiting = WritesWait("")
@@ -88,6 +90,11 @@ class Clocked:
         """Pass the current time and then the event to the coordinator, and return its instructions for both."""
         if isinstance(event, Tick) and self._measures is not None and self._measures.due(event.now_ms):
             self._measures.report({}, event.now_ms)  # the report is not sent anywhere; the exporter reads the totals
+            busy_ms = (self._measures.useful_ns - self._useful_ns) / 1e6
+            self._machine.service_loads.record(
+                {COORDINATOR: busy_ms / max(event.now_ms - self._measured_ms, busy_ms, 1)}
+            )
+            self._measured_ms, self._useful_ns = event.now_ms, self._measures.useful_ns
         if isinstance(event, WritesWait):
             if self.waiting.cause:
                 self._behind_ms += time.monotonic_ns() // 1_000_000 - self._frozen_at_ms
@@ -170,6 +177,7 @@ def _export_cluster(
         yield from health_series(machine.faults())
         yield from machine.sinks.series()
         yield from machine.pipeline.series()
+        yield from machine.service_loads.series()
         yield from more()
 
     def targets() -> bytes | None:
@@ -302,6 +310,7 @@ def _prepare_connection_point(machine: Machine, measures: Measures, config: Conf
 
     assert isinstance(machine, ConnectionPoint), "only connection points serve clients"
     measures.answered = machine.answered
+    machine.limit_watch.memory_fill = lambda: usable_memory()[1]
     machine.reloading.fit = fit_to_open_files
     machine.parts.connections.possible = possible_connections(config.client_limits.connections)
     machine.parts.filter_parsing.has_worker = True

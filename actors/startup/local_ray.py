@@ -33,6 +33,7 @@ from actors.process_table import Listener, listeners, with_descendants
 from actors.startup import interrupting
 from cluster.errors import KittiwakeError
 from cluster.helpers.loopback import is_loopback
+from cluster.helpers.resources import whole_cores
 
 LOOPBACK = "127.0.0.1"
 SETTINGS = {
@@ -154,6 +155,7 @@ class LocalRay:
             address="local",
             include_dashboard=False,
             _node_ip_address=LOOPBACK,
+            num_cpus=whole_cores(),  # Ray itself sees neither the affinity nor the quota of a nested control group
             # Readings travel over lanes, so the object store carries only control calls.
             object_store_memory=80 << 20,
             **options,

@@ -14,7 +14,6 @@ import msgspec
 import ray
 
 from actors.runtime.following import announce
-from actors.runtime.node import available_cores
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator
 from actors.storage.lease import Candidate
@@ -31,6 +30,7 @@ from actors.supervision.supervisor import RaySupervisor
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
+from cluster.helpers.resources import usable_cores
 from cluster.messages import Peer
 
 if TYPE_CHECKING:
@@ -257,7 +257,7 @@ class ActiveCoordinator:
     def _cores(self) -> dict[str, float]:
         """Return the core count of each machine in service by address, or of this machine if we started Ray."""
         if self._own:
-            return {self.process.host: float(available_cores())}
+            return {self.process.host: usable_cores()[0]}
         cores: dict[str, float] = {}
         for one in self._machine.machines.eligible():
             cores[one.address] = cores.get(one.address, 0.0) + one.node.cpus

@@ -28,7 +28,7 @@ NOTIFICATIONS = {CONNECTION_POINT: "notifications", EXIT_POINT: "notifications"}
 class _Load(NamedTuple):
     """A node's core count, its busy cores, and the cores used by the reporting process, in one interval."""
 
-    cores: int
+    cores: float
     busy: float
     own: float
 
@@ -90,6 +90,7 @@ class Observer:
             subscribe_ack=added(known.subscribe_ack for known in serving if known.fresh),
             placement_s=self._placement_s(observed),
             slices=slices,
+            floor=observed.floor,
         )
         for known in self._known.values():
             known.fresh = False

@@ -106,6 +106,8 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     """Duration of the last cluster operation (such as a resize) finished in this interval, including process starts."""
     slices: tuple[SliceSignals, ...] = ()
     """The metrics of every broker process, sorted by layer and slot. They are None for one that did not report."""
+    floor: tuple[int, str] = (1, "")
+    """The fewest connection points whose limits hold what the present ones hold, and the reason. It is not recorded."""
 
     def of(self, layer: str) -> tuple[SliceSignals, ...]:
         return tuple(one for one in self.slices if one.layer == layer)

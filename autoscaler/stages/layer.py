@@ -113,6 +113,10 @@ class LayerMachine:
         if most > policy.max_replicas:
             reason = f"{reason}; max_group_share allows no fewer than {most} at once"
         trace.step("limits", wanted, reason, "disruption" if most > policy.max_replicas else None)
+        fewest, reason = scene.history.last.floor
+        if self._layer == CONNECTION_POINT and self.wanted < (fewest := min(fewest, size)):
+            self.wanted = fewest
+            trace.step("budgets", max(trace.whole, fewest), reason)
         more, less = trace.why_not(proposals, self._least)
         return LayerDecision(
             layer=self._layer,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -24,6 +23,7 @@ from bench.sweep.size import Size, parse_size
 from bench.sweep.trial import Round, Trial
 from bench.sweep.worker import ROOT, Worker
 from bench.workloads import NAMES
+from cluster.helpers.resources import whole_cores
 from cluster.messages import SUBSCRIPTION_BITS
 
 SIZES = ("1-1-1-1", "1-1-8-1", "1-1-8x1-1", "2-2-2-2", "8-8-8-8")
@@ -99,8 +99,8 @@ def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
             for size in dict.fromkeys(sizes):
                 worker = stack.enter_context(closing(Worker(Trial(size, *settings, options.share), checkout, load)))
                 workers.append((worker, rounds[group].setdefault(size, [])))
-                if len(workers) >= _cores():
-                    workers[-_cores()][0].wait()  # as many start at once as there are cores
+                if len(workers) >= whole_cores():
+                    workers[-whole_cores()][0].wait()  # as many start at once as there are cores
         for worker, _ in workers:
             worker.wait()
         for worker, _ in workers:
@@ -112,12 +112,8 @@ def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
     return results
 
 
-def _cores() -> int:
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-
-
 def main(arguments: Sequence[str] | None = None) -> None:
-    options = options_of(arguments, _cores())
+    options = options_of(arguments, whole_cores())
     try:
         sweeps = {str(count): sweep(options, count) for count in options.subscriptions}
     except SweepError as error:

@@ -282,6 +282,16 @@ class FoldingSettings(Settings, frozen=True):
     private: dict[str, str] = {}
     divide_keys: Positive | None = 1000
 
+    @property
+    def exact_bytes(self) -> int:
+        """The rule state from which a connection point summarises windows: half of large clients' seven eighths."""
+        return self.bytes * 7 // 16
+
+    @property
+    def total_keys(self) -> int:
+        """The maximum keys of all rules of a connection point."""
+        return self.client_keys * 1000
+
 
 class ChainedCondition(Settings, frozen=True):
     """A named rule (condition) that takes the results of other named rules as its input.

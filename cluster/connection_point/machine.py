@@ -112,7 +112,7 @@ class ConnectionPoint:
             ),
         )
         self._totals = SessionTotals(parts.table)
-        self._limit_watch = LimitWatch(config, parts)
+        self.limit_watch = LimitWatch(config, parts)
         self._conditions = RunningConditions(
             config,
             parts.clock,
@@ -197,7 +197,7 @@ class ConnectionPoint:
                 for one in parts.journal.stored(upto):
                     if isinstance(one, DurableSession) and one.number in self._table.sessions:
                         self._table.touched[one.number] = self._table.sessions[one.number]
-                        self._limit_watch.queues[one] = None
+                        self.limit_watch.queues[one] = None
                 parts.client_departure.schedule_check()
             case WritesWait(cause):
                 parts.journal.waits_for = cause
@@ -382,7 +382,7 @@ class ConnectionPoint:
         # Metrics and logs.
         self._totals.tick(now_ms - former_ms)
         if is_housekeeping_due:
-            self._limit_watch.check()
+            self.limit_watch.check()
         for notice in parts.payloads.losses.take_notices():
             self._out.append(Log(notice))
 
@@ -463,7 +463,7 @@ class ConnectionPoint:
         parts = self.parts
         return self.counters | {
             **self._totals.gauges(),
-            **self._limit_watch.gauges,
+            **self.limit_watch.gauges,
             "durable_sessions": len(parts.resident_sessions),
             "durable_arriving": len(parts.resident_sessions.arriving),
             "durable_bytes": parts.resident_sessions.usage.bytes + parts.resident_sessions.usage.carried,

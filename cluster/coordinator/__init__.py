@@ -25,6 +25,7 @@
     scaling            the `scale`, `plan` and `abort` requests
     repairs            restores the matcher grid after a failover
     balancing          moves slices to a machine that was added or has come back
+    budgets            checks that a move fits the limits of the connection points that take it
     splitting          splits a busy shared process, and merges quiet ones
     drains             moves everything off a machine
     recoveries         replaces dead slices
@@ -42,6 +43,7 @@
     users              distributes the user list
     reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points
+    service_loads      keeps the load of the processes that do not scale
     sinks              keeps the sink process's latest report
     pipeline           keeps the latest report of the pipeline's process
     start_gate         makes publishers wait until the receivers of a starting cluster are ready

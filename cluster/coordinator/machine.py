@@ -23,6 +23,7 @@ takes its slot (`recovery.py`); scaling pauses until then. A dead matcher with a
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -156,6 +157,7 @@ class Coordinator:
         leavers = self._leavers = Leavers(shared, roster)
         steps = self._steps = Steps(shared, roster, operations, newcomers, leavers, waves)
         scaling = ScaleRequests(shared, operations, waves, steps, config)
+        self._budgets = scaling.budgets
         conditions = self._conditions = ConditionKeeper(shared, config, roster, operations, steps.flush)
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)
@@ -177,6 +179,7 @@ class Coordinator:
         self._requests = OperatorRequests(
             shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self.health
         )
+        self.service_loads = self._requests.service_loads
         self._cold = cold
         self._name = config.name
         self.environment: dict[str, object] = {}
@@ -381,6 +384,8 @@ class Coordinator:
             document["sinks"] = sinks
         if (pipeline := self.pipeline.latest()) is not None:
             document["pipeline"] = msgspec.to_builtins(pipeline)
+        if loads := self.service_loads.latest():
+            document["service_loads"] = loads
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         document["warnings"] = msgspec.to_builtins(warnings_in(document))
         return document | {"environment": self.environment} if self.environment else document
@@ -391,7 +396,7 @@ class Coordinator:
 
     def observed(self) -> Observed:
         """Return a snapshot of the cluster for the autoscaler."""
-        return self._measures.observed()
+        return replace(self._measures.observed(), floor=self._budgets.floor())
 
     def gauges(self) -> dict[str, int]:
         """Return the coordinator's counters and gauges, keyed as in `metrics/catalogue.py`."""

@@ -6,11 +6,9 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any
 
-import msgspec
-
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
-from cluster.config.changes import with_changes
 from cluster.config.ports import port_collisions, ports_of_slot_zero
+from cluster.coordinator.budgets import QUEUES, Budgets
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
@@ -49,6 +47,7 @@ class ScaleRequests:
         self._operations = operations
         self._waves = waves
         self._steps = steps
+        self.budgets = Budgets(shared, config)
 
     def scale(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Start a scaling operation, and return its number and the slots that each layer will have."""
@@ -212,20 +211,10 @@ class ScaleRequests:
         for peer, reason in self.pinned().items():
             if peer in peers and peer.slot not in slots:
                 raise TargetError(reason)
-        config = with_changes(self._config, msgspec.json.decode(stored.reload.changes) if stored.reload else {})
-        # Rules start to summarise and evict state at half of the seven eighths that large clients may use.
-        budgets = [("fold_bytes", "rule state", "folding.bytes", config.folding.bytes * 7 // 16)]
-        if shrinks:  # a move drops no notification, so this only protects the memory, and need not block a drain
-            budgets.append(("durable_bytes", "queues", "durable.total_bytes", config.durable.total_bytes))
-        for gauge, what, setting, limit in budgets:
-            held = {peer.slot: records[peer].counters.get(gauge, 0) for peer in peers}
-            moving = sum(size for slot, size in held.items() if slot not in slots)
-            needed = max(held.get(slot, 0) for slot in slots) + moving // len(slots)
-            if needed > max([limit, *held.values()]):
-                raise TargetError(
-                    f"a remaining connection point would hold about {needed:,} bytes of {what}, but has space for "
-                    f"{limit:,}; raise {setting}, or retry when less is stored"
-                )
+        leavers = {slot: 1 for slot in self._shared.stored.wanted[CONNECTION_POINT] if slot not in slots}
+        # Moved queues have a second budget, so they need not block a replacement or a drain.
+        if reason := self.budgets.refusal(leavers, slots, skip=() if shrinks else [QUEUES]):
+            raise TargetError(f"{reason}, or retry when less is in use")
 
     def _check_ports(self, slots: list[int]) -> None:
         """Refuse to start a connection point whose port another connection point, old or new, already uses."""

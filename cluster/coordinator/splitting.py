@@ -3,6 +3,9 @@
 Both are ordinary scaling operations that replace the access point, the matcher and the exit point. The connection point
 keeps its process, so no client reconnects. `sharing.py` chooses where the replacements start.
 
+A split adds the cost of sockets between the slices. It adds capacity only with a second core, and only if it takes
+enough work off the connection point. Otherwise another connection point is the remedy.
+
 The cluster does not flap, because it merges only when the separate processes together use less than half of what makes
 the shared one busy, and the same load costs less in one process.
 """
@@ -23,6 +26,8 @@ from cluster.metrics.aggregates import rate
 SETBACK = 10
 """Each second that is not busy, or not quiet, takes this many off the count. A reset would be simpler, but then a
 compaction every few minutes would prevent a merge for ever."""
+MOVABLE_MIN = 0.25
+"""The least fraction of the shared process's work that a split must move."""
 RETRY_FACTOR, DOUBLINGS = 12, 6
 """The pause after an aborted split or merge in units of `split_after_s`, and how often repeated aborts double it."""
 
@@ -38,7 +43,8 @@ class Splitting:
         self._busy_ms = self._quiet_ms = self._counted_ms = 0
         self._operation = 0  # the last one whose outcome has been seen
         self._resume_ms = 0
-        self._is_single_core_logged = False
+        self._work = self._movable_work = 0.0  # of the shared process and of its guests, since it became busy
+        self._logged: set[str] = set()
 
     def reported(self) -> None:
         """Count the time since the previous report of any slice, and split or merge if that is due."""
@@ -53,6 +59,14 @@ class Splitting:
         busiest = max((cores[peer] for peer in guests), default=0.0)
         total = sum(used / len(shared.in_process_of(peer)) for peer, used in cores.items())
         is_busy, is_quiet = busiest >= settings.busy_cores, bool(outsiders) and total < settings.busy_cores / 2
+        if not self._busy_ms:
+            self._work = self._movable_work = 0.0
+        for peer in shared.in_process_of(guests[0]) if guests else ():
+            record = shared.records[peer]
+            assert record.measured is not None, "its CPU use is known"
+            work = rate((record.measured_before, record.measured), "useful_us") or 0.0
+            self._work += work
+            self._movable_work += work * (peer in guests)
         self._busy_ms = max(self._busy_ms + passed_ms * (1 if is_busy else -SETBACK), 0)
         self._quiet_ms = max(self._quiet_ms + passed_ms * (1 if is_quiet else -SETBACK), 0)
         if self._busy_ms >= 1000 * settings.split_after_s:
@@ -65,25 +79,32 @@ class Splitting:
     def before_growth(self, sizes: Mapping[str, object]) -> None:
         """Start a split instead, and raise TargetError, if the autoscaler asks to grow a cluster that can be split.
 
-        The split may be all that is needed, and only the reports that follow it can show that.
+        The split may be all that is needed, and only the reports that follow it can show that. A connection point
+        that does most of the work gets another one at once.
         """
         if not self._may_begin() or not self._guests():
             return
         present = sizes_in(self._shared.stored.target)
-        grows = any(isinstance(size, int) and size > present.get(name, size) for name, size in sizes.items())
-        if grows and self._split("the autoscaler asks for more slices"):
+        growing = [name for name, size in sizes.items() if isinstance(size, int) and size > present.get(name, size)]
+        if "connection_points" in growing and self._movable_work < self._work / 2:
+            return
+        if growing and self._split("the autoscaler asks for more slices"):
             raise TargetError(f"the shared process is split first (operation {self._shared.stored.operation})")
 
     def _split(self, cause: str) -> bool:
         shared = self._shared
         reports = [record.measured for record in shared.records.values()]
         if any(report is not None and report.node is not None and report.node[1] < 2 for report in reports):
-            if not self._is_single_core_logged:
-                self._is_single_core_logged = True
-                shared.out.append(Log(f"{cause}, but a split would not help with only one core"))
-            return False
-        self._scaling.move(self._guests(), self._sizes(), SPLIT, cause)
-        return True
+            obstacle = "with fewer than two cores"
+        elif self._movable_work < MOVABLE_MIN * self._work:
+            obstacle = "while the connection point does most of the work; another connection point would"
+        else:
+            self._scaling.move(self._guests(), self._sizes(), SPLIT, cause)
+            return True
+        if obstacle not in self._logged:
+            self._logged.add(obstacle)
+            shared.out.append(Log(f"{cause}, but a split would not help {obstacle}"))
+        return False
 
     def _may_begin(self) -> bool:
         """Return whether nothing else is changing, and the pause after an aborted split or merge is over."""

@@ -10,6 +10,7 @@
     loopback    recognises loopback and wildcard addresses
     yaml_lines  parses YAML, and records line numbers
     files       replaces local files atomically
+    resources   the cores and memory that this process may use
 
 Import each from its module, so that a client does not load PyYAML.
 """

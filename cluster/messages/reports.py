@@ -28,7 +28,7 @@ class Report(Message, frozen=True, array_like=True, tag=92, gc=False):
     """The minimum and maximum matching time per publication in this interval, or None without publications."""
     busiest: list[tuple[int, int]] = msgspec.field(default_factory=list)
     """Matchers only: (subscription, share of matches in parts per million) of the busiest subscriptions."""
-    node: tuple[int, int] | None = None
+    node: tuple[int, float] | None = None
     """The machine's CPU usage as (busy microseconds, number of cores), or None.
 
     It covers the cores that this process may use, and includes the work of all processes on them.

@@ -46,7 +46,7 @@ class Measures:
         self.lanes: list[Backlog] = []
         self.resident_bytes = 0
         self.cpu_us = 0
-        self.node: tuple[int, int] | None = None
+        self.node: tuple[int, float] | None = None
         self.answered: MutableSequence[int] = []
         """Arrival times (Unix microseconds) of the subscription requests that were just answered.
 
@@ -57,7 +57,9 @@ class Measures:
 
     # Input from the shell
 
-    def saw(self, lanes: list[Backlog], resident_bytes: int, cpu_us: int, node: tuple[int, int] | None = None) -> None:
+    def saw(
+        self, lanes: list[Backlog], resident_bytes: int, cpu_us: int, node: tuple[int, float] | None = None
+    ) -> None:
         """Record this process's memory and CPU usage, and the messages it has queued for each other process."""
         self.lanes = lanes
         self.resident_bytes = resident_bytes

@@ -40,6 +40,8 @@ class Observed:
     """For each partition of the subscriptions, the matchers (by slot) that serve it. Empty means no replication."""
     rebalancing: bool = False
     """Whether clients are moving to even out the connection points' load, or are about to after growth."""
+    floor: tuple[int, str] = (1, "")
+    """The fewest connection points whose limits hold what the present ones hold, and the reason."""
 
 
 def _histograms() -> dict[str, Histogram]:

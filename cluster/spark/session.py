@@ -3,7 +3,8 @@
 The session timezone is UTC, and Parquet timestamps are microseconds instead of INT96, as in the matched output. If this
 module starts the JVM, it also departs from Spark's defaults in that:
 
-* the web UI is off, the driver has 1 GiB of memory, and only errors are logged;
+* the web UI is off, the driver has 1 GiB of memory (half of that if less than 1.5 GiB is usable), and
+  only errors are logged;
 * with a master on this machine, all sockets listen on loopback only, and there are two shuffle partitions per core,
   because 200 tasks are pure overhead for small inputs;
 * local Python workers use this interpreter and this copy of the `cluster` package.
@@ -28,6 +29,7 @@ from pyspark.sql import SparkSession
 import cluster
 from cluster.errors import SparkError
 from cluster.helpers.loopback import is_loopback
+from cluster.helpers.resources import usable_memory, whole_cores
 from cluster.spark.java import Java, find_java, java_home, release_of
 
 LOOPBACK = "127.0.0.1"
@@ -140,7 +142,7 @@ def _start(app: str, master: str | None, java: str | None, given: dict[str, str]
             home = starting.enter_context(java_home(found))
             starting.enter_context(_variables(_launch_environment(home, master)))
         if master is not None:  # for Spark, `local` means a single core
-            settings["spark.master"] = f"local[{os.cpu_count() or 1}]" if master == "local" else master
+            settings["spark.master"] = f"local[{whole_cores()}]" if master == "local" else master
         builder = SparkSession.builder.appName(app)
         for name, value in settings.items():
             builder = builder.config(name, value)
@@ -166,7 +168,7 @@ def _is_on_this_machine(master: str) -> bool:
 
 def _defaults(master: str) -> dict[str, str]:
     settings = QUERY_SETTINGS | {
-        "spark.driver.memory": "1g",
+        "spark.driver.memory": "1g" if usable_memory()[0] >= 3 << 29 else "512m",
         "spark.ui.enabled": "false",
         "spark.ui.showConsoleProgress": "false",
         "spark.sql.execution.arrow.pyspark.enabled": "true",
@@ -174,7 +176,7 @@ def _defaults(master: str) -> dict[str, str]:
     }
     if _is_on_this_machine(master):  # executors on other machines must be able to connect to the driver
         settings["spark.driver.host"] = settings["spark.driver.bindAddress"] = LOOPBACK
-        settings["spark.sql.shuffle.partitions"] = str(2 * (os.cpu_count() or 1))
+        settings["spark.sql.shuffle.partitions"] = str(2 * whole_cores())
     if _is_local(master):
         settings["spark.executorEnv.PYTHONPATH"] = _python_path()
     return settings

@@ -13,7 +13,6 @@ Requires Spark 4.2 or later, and this package on the executors. `writer.py` is t
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any
@@ -29,6 +28,7 @@ from pyspark.sql.streaming.datasource import (
 from pyspark.sql.types import StructType
 
 from cluster.errors import SparkError
+from cluster.helpers.resources import whole_cores
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.reader import Log
 from cluster.spark import offsets
@@ -78,7 +78,7 @@ class BatchReader(DataSourceReader):
         for slot in log.slots():
             check_lost(self._options, log, slot, 0, log.slots()[slot].next)
         pieces = [Piece(one) for one in log.segments() if in_period(self._options, one)]
-        return plan_partitions(pieces, os.cpu_count() or 1)
+        return plan_partitions(pieces, whole_cores())
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
         if isinstance(partition, SegmentPartition):  # Spark passes a placeholder if there are no partitions
@@ -163,7 +163,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
                 inside = first <= one.first and one.last < stop
                 if in_period(self._options, one):
                     pieces.append(Piece(one) if inside else Piece(one, first, stop))
-        return plan_partitions(pieces, os.cpu_count() or 1)
+        return plan_partitions(pieces, whole_cores())
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
         assert isinstance(partition, SegmentPartition)

@@ -298,6 +298,9 @@ class Login:
         if durable is not None and self._table.sessions[durable.number].connection is None:
             self._durable_sessions.end(self._table.sessions[durable.number])
 
+    def connections_of(self, user: str) -> int:
+        return self._users[user]
+
     def _check_limits(self, permission: Permission, hello: frames.Hello, *, is_new: bool) -> None:
         """Refuse a login that exceeds the user's limit of connections or durable sessions.
 

@@ -2,21 +2,24 @@
 
 Of the limits that apply to each session or rule, only those are checked that have been active since the last check, or
 were near their limit then. The cost therefore does not grow with the number of idle sessions.
+
+The fullest quotas are reported as well, for the coordinator's check before a move (`coordinator/budgets.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from cluster.conditions.parts import part_of
 from cluster.config import Config
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.parts import Parts
-from cluster.health import NEAR_PERCENT, OF_CLIENT, RECENT_S, LimitUse
+from cluster.health import MEMORY, NEAR_PERCENT, OF_CLIENT, QUOTA_LIMIT_GAUGE, QUOTA_USED_GAUGE, RECENT_S, LimitUse
 from cluster.messages import Log
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 LOG_AGAIN_MS = 3_600_000
+USERS_PER_CHECK, QUOTAS_REPORTED = 200, 32
 
 
 class LimitWatch:
@@ -32,6 +35,11 @@ class LimitWatch:
         """Each count of refusals at the last check."""
         self._refused_ms: dict[tuple[str, str], int] = {}
         """When each limit last refused something, by setting and subject, if that was within RECENT_S."""
+        self._users: list[str] = []
+        """The users whose quotas the current pass has yet to check, last first."""
+        self._reported_users: list[str] = []
+        self.memory_fill: Callable[[], float] = lambda: 0.0
+        """Returns the used fraction of the machine's or container's memory. The shell sets it."""
 
     def check(self) -> None:
         """Update `gauges`, and log each limit that is nearly or fully used."""
@@ -39,7 +47,9 @@ class LimitWatch:
         self._refused_ms = {key: at_ms for key, at_ms in self._refused_ms.items() if now_ms - at_ms < 1000 * RECENT_S}
         has_dropped = self._has_risen("dropped", self._parts.counters["dropped_quota"])
         uses = [*self._pools(has_dropped), *self._queues(has_dropped), *self._rules()]
-        self.gauges = {"limit_used_percent": max([use.percent for use in uses])}
+        self.gauges = {"limit_used_percent": max([use.percent for use in uses])} | self._quota_gauges()
+        if self._parts.connections.possible:
+            self.gauges["connections_possible"] = self._parts.connections.possible
         fullest: dict[tuple[str, bool], LimitUse] = {}
         for use in [one for one in uses if one.percent >= NEAR_PERCENT]:
             other = fullest.get(use.kind, use)
@@ -51,6 +61,35 @@ class LimitWatch:
             if line not in self._logged_ms or now_ms - self._logged_ms[line] >= LOG_AGAIN_MS:
                 self._logged_ms[line] = now_ms
                 self._parts.out.append(Log(f"{use.text}; {use.advice}"))
+
+    def _quota_gauges(self) -> dict[str, int]:
+        """Return the fullest quotas, from 1 % on. Each device may be a user, so the unreported users take turns."""
+        parts, accounts = self._parts, self._parts.receive_permissions.filter_quotas.accounts
+        waiting = self._users = self._users or list(accounts)
+        quotas = [(*one, "") for one in parts.validity.store.result_quotas()]
+        for user in dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]):
+            if (account := accounts.get(user)) is not None:
+                held = {
+                    "connections": parts.login.connections_of(user),
+                    "durable_sessions": parts.resident_sessions.count_of(user),
+                    "valid_publications": parts.validity.store.count_of(user),
+                    "filter_bytes": account.size,
+                }
+                quotas += [
+                    (f"limits.{key}:user {user!r}", held[key], getattr(account.limits, key), user) for key in held
+                ]
+        del waiting[-USERS_PER_CHECK:]
+        # Devices that each use the one connection of their role must not crowd out a fleet with a common login.
+        ranked = [
+            (used > 1, used / limit, name, used, limit, user)
+            for name, used, limit, user in quotas
+            if limit and 100 * used >= limit
+        ]
+        gauges, self._reported_users = {}, []
+        for _, _, name, used, limit, user in sorted(ranked)[-QUOTAS_REPORTED:]:
+            gauges[QUOTA_USED_GAUGE + name], gauges[QUOTA_LIMIT_GAUGE + name] = used, limit
+            self._reported_users.append(user)
+        return gauges
 
     def _has_risen(self, name: str, count: int) -> bool:
         former, self._counts[name] = self._counts.get(name, 0), count
@@ -66,12 +105,14 @@ class LimitWatch:
         parts, durable = self._parts, self._config.durable
         connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.folds.budgets
         yield self._use(*connections.fill(), has_refused=self._has_risen("connections", connections.refused_at_limit))
+        yield self._use(MEMORY, self.memory_fill(), has_refused=False)
         limit, setting = durable.session_limit
         if limit:  # 0 turns durable sessions off
             yield self._use(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))
         # Queues that may not drop exceed their limit instead, and hold back the publishers.
         fill = max(sessions.usage.counted(durable.total_bytes), sessions.usage.carried) / durable.total_bytes
         yield self._use("durable.total_bytes", fill, has_refused=has_dropped or fill > 1)
+        budgets.adjust()
         yield self._use("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False
         has_refused = self._has_risen("valid", parts.validity.store.refused)

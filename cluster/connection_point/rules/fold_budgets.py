@@ -20,7 +20,9 @@ class FoldBudgets:
     def __init__(self, settings: FoldingSettings) -> None:
         self.limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
-        self.rows = FoldBudget(settings.client_keys * 1000, settings.bytes)
+        self._settings = settings
+        self._is_doubled = False
+        self.rows = FoldBudget(settings.total_keys, settings.bytes)
         self.backlogs = FoldBudget(1, settings.bytes)
         """`rows` and `backlogs` are the totals of this connection point, which the sessions' budgets draw on."""
         self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
@@ -47,11 +49,21 @@ class FoldBudgets:
         """Change the limits on keys and memory, also for the running rules."""
         msgspec.structs.force_setattr(self.limits, "keys", settings.keys)  # all rules share this object
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
-        self.rows.resize(settings.client_keys * 1000, settings.bytes)
+        self._settings = settings
+        self.adjust()
         self.backlogs.resize(1, settings.bytes)
         for for_rows, for_backlog in self._budgets.values():
             for_rows.resize(settings.client_keys, settings.client_bytes)
             for_backlog.resize(1, settings.client_bytes)
+
+    def adjust(self, *, has_arrived: bool = False) -> None:
+        """Double `folding.bytes` if a move has brought more state than stays exact within it, until the state fits.
+
+        The coordinator refuses such a move, but state can grow after its check. Further moves add nothing.
+        """
+        settings = self._settings
+        self._is_doubled = (has_arrived or self._is_doubled) and self.rows.size >= settings.exact_bytes
+        self.rows.resize(settings.total_keys, settings.bytes * (2 if self._is_doubled else 1))
 
     def _new_budgets(self, session: Session) -> tuple[FoldBudget, FoldBudget]:
         is_owned = session.permission.user or (session.durable is not None and session.durable.is_owned)

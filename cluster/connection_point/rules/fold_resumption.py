@@ -57,6 +57,8 @@ class FoldResumption:
                     self._folds.restart(folded)
                 else:
                     self._folds.schedule(folded)
+        with_rules = [one.as_durable for one in self._table.sessions.values() if one.folds]
+        self._folds.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
         self._divisions.resume(cuts, recovered.listening_us)
 
     def open_held(self, session: Session) -> list[FoldedSubscription[Session]]:
@@ -107,6 +109,7 @@ class FoldResumption:
         if folded.query is not None and (state is None or not _load(folded, state) or not is_whole):
             folded = self._folds.restart(folded)
             restarted(folded)
+        self._folds.budgets.adjust(has_arrived=state is not None)
         self._folds.store.changed(folded)
         self._folds.schedule(folded)
         initial, guard = session.subscriptions.initials.get(folded.number), session.guard

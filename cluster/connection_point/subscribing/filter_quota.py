@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from cluster.messages import SubscriptionChange
+from cluster.users.document import UNLIMITED, Limits
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -20,16 +21,18 @@ class FilterAccount:
     size: int = 0
     is_full: bool = False
     """Whether a filter was rejected and no space has been freed since."""
+    limits: Limits = UNLIMITED
+    """The quotas of the user's role."""
 
 
 class FilterQuotas:
     """The filter-size accounts of all users. An account is dropped when no session refers to it."""
 
     def __init__(self) -> None:
-        self._accounts: WeakValueDictionary[str, FilterAccount] = WeakValueDictionary()
+        self.accounts: WeakValueDictionary[str, FilterAccount] = WeakValueDictionary()
 
     def account(self, user: str) -> FilterAccount:
-        return self._accounts.setdefault(user, FilterAccount())
+        return self.accounts.setdefault(user, FilterAccount())
 
 
 class HeldFilters(dict[int, SubscriptionChange]):

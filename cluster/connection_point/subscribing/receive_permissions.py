@@ -77,7 +77,7 @@ class ReceivePermissions:
         self._table = table
         self._out = out
         self._gate = gate
-        self._filter_quotas = filter_quotas
+        self.filter_quotas = filter_quotas
         self._changes = changes
         self._durable_sessions = durable_sessions
         self.limits = config.filter_limits
@@ -118,6 +118,8 @@ class ReceivePermissions:
         subscriptions = session.subscriptions
         session.permission = permission
         self._charge(session, permission.user)
+        if subscriptions.held.account is not None:
+            subscriptions.held.account.limits = permission.limits
         if permission.user:
             session.queue.mark_owned(permission.identity)
         former, subscriptions.permission = subscriptions.permission, permission
@@ -144,7 +146,7 @@ class ReceivePermissions:
         (self._waiting.appendleft if session.durable is None else self._waiting.append)(session)
 
     def _charge(self, session: Session, user: str) -> None:
-        session.subscriptions.held.charge_to(self._filter_quotas.account(user) if user else None)
+        session.subscriptions.held.charge_to(self.filter_quotas.account(user) if user else None)
 
     def install(self, changed: set[str]) -> None:
         """Reapply permissions after the users file has changed. `changed` names the affected users."""

@@ -146,6 +146,15 @@ class ValidPublications:
             for one in usage.result_fills(self._settings, sharer).items():
                 yield *one, f"the results of {kind} (which may take a quarter)"
 
+    def count_of(self, user: str) -> int:
+        return self._usage.by_user[user]
+
+    def result_quotas(self) -> Iterator[tuple[str, int, int]]:
+        """Yield `SETTING:SUBJECT`, the use and the size of the quarters that the results of rules may take."""
+        for sharer, kind in _RESULT_KINDS.items():
+            yield f"valid.publications:{kind}", self.count_of(sharer), self._settings.publications // 4
+            yield f"valid.bytes:{kind}", self._usage.bytes_by_user[sharer], self._settings.bytes // 4
+
     def add(self, key: Key, valid: Kept, user_most: int | None = None, login: str = "") -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
 

@@ -1,0 +1,104 @@
+"""Checks that what moves between connection points fits the limits of those that take it.
+
+Scaling, drains, the autoscaler and rebalancing all ask here. The answer is an estimate from the latest heartbeats, so a
+connection point keeps whatever arrives all the same. The check prevents the refusals and drops that would follow.
+
+No other limit depends on the number of slices in this way. Subscriptions and sources are limited per client or per
+cluster, rates and `flow.publish_pool_bytes` only slow publishers down, and the other layers have no budgets that move.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from math import ceil
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.config import Config
+from cluster.config.changes import with_changes
+from cluster.coordinator.shared import SharedState
+from cluster.health import NEAR_PERCENT, OPEN_FILES, QUOTA_LIMIT_GAUGE, QUOTA_USED_GAUGE
+from cluster.messages import CONNECTION_POINT
+
+QUEUES, RULES, RETAINED, CLIENTS = "queues", "rules", "retained", "clients"
+
+
+class _Budget(NamedTuple):
+    kind: str
+    gauge: str
+    what: str
+    setting: str
+    limit: int
+    limit_gauge: str = ""
+    """The gauge of a connection point's own limit, which replaces `limit` where it is reported."""
+
+
+class Budgets:
+    def __init__(self, shared: SharedState, config: Config) -> None:
+        self._shared = shared
+        self._started = self._config = config
+        self._changes = b""
+
+    def refusal(
+        self, givers: Mapping[int, float], takers: Collection[int], *, skip: Collection[str] = (), fill: float = 1.0
+    ) -> str:
+        """Return why a move does not fit and which limit to raise, or "" if it fits.
+
+        Args:
+            givers: By slot, the fraction of its clients that a connection point gives away. With 1, it leaves.
+            takers: The slots that share them. One that has not started yet is empty.
+            skip: The kinds of budget to ignore, such as RULES if no session with a rule will move.
+            fill: The fraction of each limit that may be used.
+        """
+        known = {
+            peer.slot: one.counters for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT
+        }
+        counters = {slot: known.get(slot, {}) for slot in (*givers, *takers)}
+        for kind, gauge, what, setting, default, limit_gauge in self._budgets([counters[slot] for slot in givers]):
+            held = {slot: one.get(gauge, 0) for slot, one in counters.items()}
+            limits = {slot: max(int(fill * one.get(limit_gauge, default)), 1) for slot, one in counters.items()}
+            receivers = takers
+            if kind == RETAINED:  # only a leaver hands them over, and all to the lowest slot
+                arriving, receivers = sum(held[slot] for slot in givers if givers[slot] >= 1), [min(takers)]
+            elif kind == RULES:  # a few sessions hold most of the state, so any one taker may get all of it
+                arriving = sum(held[slot] for slot in givers)
+            else:
+                arriving = ceil(sum(held[slot] * share for slot, share in givers.items()) / len(takers))
+            # A connection point that is over a limit can still be replaced or relieved, because that is no worse.
+            allowed = max([1, *(held[slot] / limits[slot] for slot in givers)])
+            for slot in receivers if arriving and kind not in skip else ():
+                if (needed := held[slot] + arriving) / limits[slot] > allowed:
+                    space = f"{limits[slot]:,}" + (f" at {fill:.0%} of its limit" if fill < 1 else "")
+                    problem = f"connection_point {slot} would hold about {needed:,} {what}"
+                    return f"{problem}, but has space for {space}; raise {setting}"
+        return ""
+
+    def floor(self) -> tuple[int, str]:
+        """Return to how few connection points the autoscaler may shrink without nearing a limit, and the reason."""
+        slots = self._shared.stored.wanted.get(CONNECTION_POINT, [])
+        for size in range(len(slots) - 1, 0, -1):
+            if reason := self.refusal(dict.fromkeys(slots[size:], 1), slots[:size], fill=NEAR_PERCENT / 100):
+                return size + 1, f"with {size}, {reason}"
+        return 1, ""
+
+    def _budgets(self, givers: list[dict[str, int]]) -> Iterator[_Budget]:
+        if (reload := self._shared.stored.reload) and reload.changes != self._changes:
+            self._changes = reload.changes
+            self._config = with_changes(self._started, msgspec.json.decode(reload.changes))
+        durable, folding, valid = self._config.durable, self._config.folding, self._config.valid
+        connections, (sessions, setting) = self._config.client_limits.connections, durable.session_limit
+        yield _Budget(QUEUES, "durable_bytes", "bytes of queues", "durable.total_bytes", durable.total_bytes)
+        yield _Budget(CLIENTS, "durable_sessions", "durable sessions", setting, sessions)
+        yield _Budget(CLIENTS, "connections", "connections", "client_limits.connections", connections)
+        yield _Budget(CLIENTS, "connections", "connections", OPEN_FILES, connections, "connections_possible")
+        yield _Budget(RULES, "fold_bytes", "bytes of rule state", "folding.bytes", folding.exact_bytes)
+        yield _Budget(RULES, "fold_rows", "keys of rules", "folding.client_keys", folding.total_keys)
+        yield _Budget(RETAINED, "valid_publications", "retained publications", "valid.publications", valid.publications)
+        yield _Budget(RETAINED, "valid_bytes", "bytes of retained publications", "valid.bytes", valid.bytes)
+        quotas = {key: limit for one in givers for key, limit in one.items() if key.startswith(QUOTA_LIMIT_GAUGE)}
+        for key, limit in quotas.items():
+            _, setting, subject = key.split(":", 2)
+            kind = RETAINED if "valid" in setting else CLIENTS
+            what = f"{setting.partition('.')[2].replace('_', ' ')} of {subject}"
+            yield _Budget(kind, f"{QUOTA_USED_GAUGE}{setting}:{subject}", what, setting, limit)

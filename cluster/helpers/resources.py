@@ -1,0 +1,87 @@
+"""How many cores and how much memory this process may use, given its CPU affinity and its control groups.
+
+A limit of any enclosing group applies too, as with a systemd slice or a pod. Both versions of cgroups are read.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+PROC = Path("/proc")
+_UNKNOWN = (OSError, ValueError, LookupError)
+"""What a missing file raises, and `max` in place of a number."""
+
+
+def affinity() -> set[int] | None:
+    """Return the cores on which this process may run, or None if the platform does not provide them."""
+    return os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else None
+
+
+def usable_cores() -> tuple[float, int | None]:
+    """Return the number of cores. If a quota decides it, also return the CPU time charged to it, in microseconds."""
+    cores, used_us = float(len(affinity() or ()) or os.cpu_count() or 1), None
+    for name, folder in _groups(PROC, "cpu").items():
+        with suppress(*_UNKNOWN):
+            is_v2 = (folder / "cpu.max").exists()
+            files = ["cpu.max"] if is_v2 else ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
+            quota, period = (int(word) for file in files for word in (folder / file).read_bytes().split())
+            if 0 < quota < cores * period:
+                cores, used_us = quota / period, None
+                if is_v2:
+                    used_us = _fields(folder / "cpu.stat")["usage_usec"]
+                else:
+                    used_us = int((_groups(PROC, "cpuacct")[name] / "cpuacct.usage").read_bytes()) // 1000
+    return cores, used_us
+
+
+def whole_cores() -> int:
+    """Return how many busy threads or processes it takes to use all usable cores."""
+    return math.ceil(usable_cores()[0])
+
+
+def usable_memory() -> tuple[float, float]:
+    """Return the lowest memory limit in bytes (infinite if unknown), and the used fraction of the fullest limit.
+
+    The fraction covers all processes under that limit. It omits the page cache, which the kernel can reclaim.
+    """
+    lowest, fill = math.inf, 0.0
+    with suppress(AttributeError, *_UNKNOWN):  # Windows has no sysconf
+        lowest = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        machine = _fields(PROC / "meminfo")
+        fill = 1 - machine["MemAvailable:"] / machine["MemTotal:"]
+    for folder in _groups(PROC, "memory").values():
+        for file, used in (("memory.max", "anon"), ("memory.limit_in_bytes", "total_rss")):
+            with suppress(*_UNKNOWN):
+                if (limit := int((folder / file).read_bytes())) > 0:
+                    lowest = min(lowest, limit)
+                    fill = max(fill, _fields(folder / "memory.stat")[used] / limit)
+    return lowest, fill
+
+
+def _fields(path: Path) -> dict[str, int]:
+    return {name: int(value) for name, value, *_ in map(str.split, path.read_text(encoding="ascii").splitlines())}
+
+
+@cache
+def _groups(proc: Path, controller: str) -> dict[Path, Path]:
+    """Return the folders of this process's control group and its visible ancestors, by name, outermost first."""
+    found: dict[Path, Path] = {}
+    with suppress(*_UNKNOWN):
+        groups, mounts = (
+            os.fsdecode((proc / "self" / one).read_bytes()).splitlines() for one in ("cgroup", "mountinfo")
+        )
+        paths = {
+            one: Path(path) for _, names, path in (line.split(":", 2) for line in groups) for one in names.split(",")
+        }
+        is_v1 = controller in paths  # the line of version 2 names no controller
+        own = paths[controller if is_v1 else ""]
+        for _, _, _, root, point, *_, kind, _, options in (line.split(" ") for line in mounts):
+            if (kind == "cgroup" and controller in options.split(",")) if is_v1 else kind == "cgroup2":
+                # A container may have only its own group mounted, which is then the mount's root.
+                visible = [one for one in (*reversed(own.parents), own) if one.is_relative_to(root)]
+                found |= {one: point / one.relative_to(root) for one in visible}
+    return found
