@@ -26,8 +26,8 @@ from cluster.metrics.aggregates import rate
 SETBACK = 10
 """Each second that is not busy, or not quiet, takes this many off the count. A reset would be simpler, but then a
 compaction every few minutes would prevent a merge for ever."""
-MOVABLE_MIN = 0.25
-"""The least fraction of the shared process's work that a split must move."""
+MOVABLE_MIN = 1 / 3
+"""Times `busy_cores`, the least fraction of the work that a split must move. A low `busy_cores` thus forces a split."""
 RETRY_FACTOR, DOUBLINGS = 12, 6
 """The pause after an aborted split or merge in units of `split_after_s`, and how often repeated aborts double it."""
 
@@ -96,7 +96,7 @@ class Splitting:
         reports = [record.measured for record in shared.records.values()]
         if any(report is not None and report.node is not None and report.node[1] < 2 for report in reports):
             obstacle = "with fewer than two cores"
-        elif self._movable_work < MOVABLE_MIN * self._work:
+        elif self._movable_work < MOVABLE_MIN * self._settings.busy_cores * self._work:
             obstacle = "while the connection point does most of the work; another connection point would"
         else:
             self._scaling.move(self._guests(), self._sizes(), SPLIT, cause)

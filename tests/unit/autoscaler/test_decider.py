@@ -312,6 +312,16 @@ def test_an_slo_goes_before_cost_unless_the_policy_says_otherwise(on_conflict: s
     assert targets(decider(made), (0, burning(3))) == expected
 
 
+@pytest.mark.parametrize(("floor", "target"), [(3, 3), (4, 4), (5, 4)])
+def test_the_budgets_are_a_floor_for_the_connection_points(floor: int, target: int) -> None:
+    made = policy()
+    made = msgspec.structs.replace(made, layers=type(made.layers)(connection_point=made.layers.matcher))
+    idle = seen({"connection_point": 4}, busy={"connection_point": 0.01})
+    assert decider(made).decide(0, idle).targets["connection_point"] < 3
+    (layer,) = decider(made).decide(0, msgspec.structs.replace(idle, floor=(floor, "full"))).layers
+    assert (layer.target, layer.why_not_less) == (target, "budgets: full")
+
+
 def test_a_shrink_must_be_able_to_work_off_what_waits() -> None:
     known = Knowing(100, 200, 300, 400)
     rows = {"publications_per_s": 40.0, "held": {"matcher": 1}}

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from cluster.config import Config, ValidSettings
-from cluster.health import LIMIT_GAUGE, REFUSING_GAUGE
+from cluster.health import LIMIT_GAUGE, REFUSING_GAUGE, warnings_in
 from cluster.wire import frames
 from tests.support.cluster.connection_point import publish
 from tests.unit.connection_point.support import asked, edge_for, enter
@@ -19,6 +19,28 @@ def test_subscriptions_beyond_the_role_s_limit_are_refused() -> None:
         assert done == [frames.Done(0), frames.Done(1)]
         assert refused == frames.Refused(2, "too_many", "2 subscriptions are open", None, 2)
     assert edge.machine.gauges()["refused_subscriptions"] == 2
+
+
+def test_the_quotas_in_use_are_reported_while_users_take_turns(monkeypatch) -> None:
+    monkeypatch.setattr("cluster.connection_point.inspection.limit_watch.USERS_PER_CHECK", 1)
+    edge = edge_for(connections=3, filter_bytes=500)
+    asked(edge, enter(edge), "a > 1")
+    enter(edge, name="2")
+    enter(edge, "other")
+    for _ in range(3):
+        edge.pass_ms(1000)
+    gauges = edge.machine.gauges()
+    assert [gauges[f"quota_used:limits.connections:user '{user}'"] for user in ("pza", "other")] == [2, 1]
+    assert gauges["quota_limit:limits.filter_bytes:user 'pza'"] == 500
+    assert sum(key.startswith("quota_used:") for key in gauges) == 3
+
+
+def test_scarce_memory_is_a_warning() -> None:
+    edge = edge_for()
+    edge.machine.limit_watch.memory_fill = lambda: 0.85
+    edge.pass_ms(2000)
+    (warning,) = warnings_in({"members": [{"layer": "connection_point", "slot": 0, "counters": edge.machine.gauges()}]})
+    assert warning.text.startswith("the memory of the machine or container is 85 % used")
 
 
 def test_a_filter_outside_the_permission_is_counted() -> None:

@@ -44,7 +44,7 @@ def groups(control):
     return sorted(Counter(names).values(), reverse=True)
 
 
-def load(control, cores, seconds, *, machine_cores=4, settles=True):
+def load(control, cores, seconds, *, machine_cores=4, settles=True, movable=0.6):
     """Let each process use this many cores. Every slice reports the values of its whole process."""
     for _ in range(seconds):
         control.pass_ms(1000)
@@ -52,6 +52,8 @@ def load(control, cores, seconds, *, machine_cores=4, settles=True):
             if record.join is not None:
                 last = record.measured or Report(0, {"cpu_us": 0}, {}, [], None)
                 counters = {"cpu_us": last.counters["cpu_us"] + int(cores * 1e6), "resident_bytes": 400 * MB}
+                share = 1 - movable if peer == CP else movable / 3
+                counters["useful_us"] = last.counters.get("useful_us", 0) + int(share * cores * 1e6)
                 at_ms = last.at_ms + 1000
                 control.say(peer, Report(at_ms, counters, {}, [], None, [], (2000 * at_ms, machine_cores)))
         while settles and control.answer():
@@ -150,11 +152,25 @@ def test_a_fixed_placement_and_an_edge_never_split(placement, can_share):
     assert history(control) == []
 
 
-def test_one_core_is_not_split_and_the_log_says_so_once():
+@pytest.mark.parametrize(
+    ("machine_cores", "movable", "reason"),
+    [(1, 0.6, "two cores"), (1.5, 0.6, "two cores"), (4, 0.2, "most of the work")],
+)
+def test_a_split_that_adds_no_capacity_is_only_logged_once(machine_cores, movable, reason):
     control = cluster()
-    load(control, 1.0, 10, machine_cores=1)
+    load(control, 1.0, 8, machine_cores=machine_cores, movable=movable)
     assert history(control) == []
-    assert ["only one core" in one.text for one in taken(control, Log)] == [True]
+    assert [reason in one.text for one in taken(control, Log)] == [True]
+    load(control, 1.0, 5)
+    assert history(control) == [("split", "done")]
+
+
+@pytest.mark.parametrize(("movable", "is_served"), [(0.4, True), (0.6, False)])
+def test_a_connection_point_that_does_most_of_the_work_gets_another_at_once(movable, is_served):
+    control = cluster()
+    load(control, 0.7, 3, movable=movable)
+    answer, _ = control.machine.ask(OperatorRequest("scale", b'{"connection_points": 2}'))
+    assert (not answer.error) == is_served
 
 
 @pytest.mark.parametrize(("placement", "expected"), [("auto", [4, 1, 1]), ("shared", [6])])

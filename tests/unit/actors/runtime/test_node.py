@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from actors.runtime import node
-from actors.runtime.node import available_cores, busy_cores, waited_for_core_ns
+from actors.runtime.node import busy_cores, waited_for_core_ns
+from cluster.helpers import resources
 from tests.support.cluster.coordinator import Control, layers
 
 TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
@@ -21,6 +22,11 @@ cpu12 9 9 9 9 9 9 9 9 9 9
 intr 1 2 3
 ctxt 5
 """
+
+
+@pytest.fixture(autouse=True)
+def _no_control_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resources, "PROC", tmp_path)
 
 
 @pytest.fixture
@@ -42,7 +48,7 @@ def test_all_but_idle_and_waiting_for_a_disk_is_busy(stat: Path, monkeypatch: py
 def test_only_the_cores_that_one_may_run_on_count(stat: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     runs_on(monkeypatch, 1)
     assert busy_cores(stat) == (80 * TICK_US, 1)
-    assert available_cores() == 1
+    assert resources.usable_cores()[0] == 1
 
 
 @pytest.mark.parametrize(
@@ -61,14 +67,14 @@ def test_without_such_a_file_or_such_a_question_it_is_not_known(
     assert busy_cores(tmp_path / "none") is None
     monkeypatch.delattr(node.os, "sched_getaffinity", raising=False)
     assert busy_cores(stat) is None
-    assert available_cores() == (os.cpu_count() or 1)
+    assert resources.usable_cores()[0] == (os.cpu_count() or 1)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="of Linux")
 def test_this_machine_says_it() -> None:
     first = busy_cores()
     assert first is not None
-    assert first[1] == available_cores()
+    assert first[1] == resources.usable_cores()[0]
     sum(range(3_000_000))
     second = busy_cores()
     assert second is not None

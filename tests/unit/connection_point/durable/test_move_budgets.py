@@ -1,8 +1,10 @@
-"""A migration drops nothing, even if the queues exceed the budget of the connection point that takes them."""
+"""A migration drops nothing, even if what moves exceeds a budget of the connection point that takes it."""
+
+import asyncio
 
 import pytest
 
-from cluster.config import Config, Durable, Layers
+from cluster.config import Config, Durable, FoldingSettings, Layers, ValidSettings
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import HOME, durable, take
@@ -12,7 +14,7 @@ from tests.support.cluster.faults import (
     gauge,
     machine_of,
 )
-from tests.support.conversation import conversation
+from tests.support.conversation import conversation, simulated
 from tests.support.waiting import until
 
 CONFIG = Config(layers=Layers(connection_points=2), durable=Durable(total_bytes=150_000))
@@ -69,6 +71,50 @@ async def test_disconnecting_a_client_for_its_move_does_not_trim_its_queue():
         await publish(local, range(20))
         await local.admin.scale(connection_points=1)
         assert gauge(local, "durable_bytes") > 200_000
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_rule_state_that_arrives_evicts_none(restarts):
+    config = Config(layers=CONFIG.layers, folding=FoldingSettings(bytes=100_000))
+    async with LocalCluster(config=config) as local:
+        for slot in range(2):
+            async with durable(local, f"c{slot}", connection_point=slot) as client:
+                await client.subscribe("n >= 0", when="n >= 0", per="n")
+
+        async def report(size):
+            async with local.connect("p") as publisher:
+                for n in range(4):
+                    await publisher.publish({"n": n, "text": "x" * size})
+
+        await report(10_000)
+        await local.admin.scale(connection_points=1)
+        if restarts:
+            crash(local, HOME)
+            await until(lambda: local.status()["recovered"] == 1)
+        await report(11_000)
+        await publish(local, [4])
+        await asyncio.sleep(2)
+        assert gauge(local, "fold_rows") == 10
+        for slot in range(2):
+            async with durable(local, f"c{slot}") as client:
+                await (await client.take_up(0)).close()
+        rows = machine_of(local, HOME).parts.folds.budgets.rows
+        await until(lambda: rows.fill_with(100_000) == 1)
+
+
+@simulated
+async def test_retained_publications_arrive_whole_and_survive_a_restart():
+    async with LocalCluster(config=Config(layers=CONFIG.layers, valid=ValidSettings(publications=4))) as local:
+        for slot in range(2):
+            async with local.connect(f"p{slot}", connection_point=slot) as publisher:
+                for n in range(4):
+                    await publisher.publish({"n": n}, valid_for=600, key=f"{slot}/{n}" if n else None)
+        await local.admin.scale(connection_points=1)
+        crash(local, HOME)
+        await until(lambda: local.status()["recovered"] == 1)
+        assert gauge(local, "valid_publications") == 8
 
 
 @conversation
