@@ -42,7 +42,7 @@ def _config(size: int, keys: int, directory: str) -> Config:
         {
             "data_directory": directory,
             "layers": {"connection_points": size, "access_points": 1, "matchers": 1, "exit_points": 1},
-            "client_port": {"host": HOST, "port": 0},
+            "client_port": {"host": HOST, "port": 0, "shared": False},
             "mqtt": {"enabled": False},
             "metrics": {"enabled": False},
             "folding": {**limits, "divide_keys": 1},

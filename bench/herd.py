@@ -196,7 +196,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     config = Config(
         name="herd",
         data_directory=directory,
-        client_port=ClientPort(port=0, tls=tls),
+        client_port=ClientPort(port=0, shared=False, tls=tls),
         timing=load.PATIENT,
         processes=load.SEPARATE,
         layers=Layers(connection_points=options.connection_points),

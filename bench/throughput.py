@@ -260,7 +260,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     config = Config(
         name="bench",
         data_directory=directory,
-        client_port=ClientPort(port=0, tls=tls),
+        client_port=ClientPort(port=0, shared=False, tls=tls),
         layers=Layers(
             connection_points=options.connection_points,
             access_points=options.access_points,

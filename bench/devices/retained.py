@@ -178,7 +178,7 @@ async def _kittiwake(directory: str, connection_points: int) -> AsyncIterator[tu
     config = Config(
         name="retained",
         data_directory=directory,
-        client_port=ClientPort(port=0),
+        client_port=ClientPort(port=0, shared=False),
         mqtt=MqttSettings(port=0),
         layers=Layers(connection_points=connection_points),
         timing=PATIENT,

@@ -42,6 +42,7 @@ from typing import Any, TypeVar
 from unittest.mock import patch
 
 from actors.listener.open_files import RESERVED, allow_open_files
+from actors.startup.addresses import member_addresses
 from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show
@@ -156,8 +157,7 @@ async def row_of(name: str, count: int, directory: str, options: argparse.Namesp
             status = None if options.edge else broker.status
             ports = [broker.port]
             if status is not None:
-                members = (await status())["members"]
-                ports = [int(one["mqtt_address"].rpartition(":")[2]) for one in members if one.get("mqtt_address")]
+                ports = [int(one.rpartition(":")[2]) for one in member_addresses(await status(), "mqtt_address")]
             ready_s = time.monotonic()
             async for step in measure(broker, ports, row, options):
                 report(step)

@@ -124,7 +124,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     config = Config(
         name="overload",
         data_directory=directory,
-        client_port=ClientPort(port=0),
+        client_port=ClientPort(port=0, shared=False),
         timing=load.PATIENT,
         processes=load.SEPARATE,
         layers=Layers(

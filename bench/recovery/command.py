@@ -142,7 +142,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         name="recovery",
         data_directory=directory,
         # Use fixed ports, so that clients can reconnect to a restarted connection point.
-        client_port=ClientPort(port=free_ports(places)),
+        client_port=ClientPort(port=free_ports(places), shared=False),
         client_limits=ClientLimits(subscriptions=max(10_000, each)),
         layers=Layers(**options.slices),
         processes=load.SEPARATE,

@@ -138,7 +138,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     config = Config(
         name="slow",
         data_directory=directory,
-        client_port=ClientPort(port=0),
+        client_port=ClientPort(port=0, shared=False),
         timing=load.PATIENT,
         processes=load.SEPARATE,
         layers=Layers(connection_points=options.connection_points),

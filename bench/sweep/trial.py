@@ -63,7 +63,7 @@ def configure(size: Size, directory: str) -> tuple[Config, int, int]:
     document = {
         "data_directory": directory,
         "layers": layers,
-        "client_port": {"host": "127.0.0.1", "port": 0},
+        "client_port": {"host": "127.0.0.1", "port": 0, "shared": False},
         "mqtt": {"enabled": False},
         "metrics": {"enabled": False},
         "flow": {"publish_window": WINDOW, "publish_first_window": WINDOW},

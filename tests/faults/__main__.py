@@ -110,7 +110,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     config = Config(
         name="faults",
         data_directory=directory,
-        client_port=ClientPort(port=0),
+        client_port=ClientPort(port=0, shared=False),
         layers=Layers(connection_points=2),
         timing=Timing(client_heartbeat_ms=HEARTBEAT_MS),
     )

@@ -49,7 +49,7 @@ def _large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
         tmp_path_factory.mktemp("large"),
         name="large",
         layers={"connection_points": 2, "access_points": 2, "matchers": 3, "exit_points": 2},
-        client_port={"port": free_ports(2)},
+        client_port={"port": free_ports(2), "shared": False},  # so that a test can choose its connection point
     )
     try:
         yield up

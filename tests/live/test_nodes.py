@@ -25,7 +25,7 @@ def live(raylets: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Las
     config = Config(
         name="nodes",
         data_directory=str(tmp_path_factory.mktemp("nodes")),
-        client_port=ClientPort(port=0),
+        client_port=ClientPort(port=0, shared=False),
         layers=Layers(connection_points=2),
         transitions=WAVES,
         timing=PATIENT,

@@ -50,7 +50,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
     config = Config(
         name="recovery",
         data_directory=str(tmp_path_factory.mktemp("recovery")),
-        client_port=ClientPort(port=0),
+        client_port=ClientPort(port=0, shared=False),
         mqtt=MqttSettings(port=free_ports(2)),
         layers=TWO,
         timing=Timing(role_lost_ms=4_000),  # how long a stopped process takes to be declared lost
