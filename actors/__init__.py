@@ -25,6 +25,7 @@ Running a cluster:
     supervision/         the Ray actors, and how they are started, monitored and replaced
     startup/             checks before a start, the local Ray head, and the registry of running clusters
     admin_client.py      sends admin requests to the coordinator
+    service_load.py      reports the CPU use of a process that does not scale
     launch.py            starts and stops a whole cluster (public)
     connecting.py        logs the cluster's own services in to it
     uplink/              the outbox on disk and the connections of an edge or a link

@@ -353,6 +353,10 @@ class Admin:
         """Add the logins that an HTTP server has refused, by error code, to the coordinator's metrics."""
         await self._request("failed_logins", counts)
 
+    async def _report_load(self, name: str, load: float) -> None:
+        """Report the share of one core that a process outside the four layers uses."""
+        await self._request("service_load", {name: load})
+
     async def end_sink_sessions(self, kept: Sequence[str]) -> EndedSessions:
         """End the durable sessions of all sinks except those with these client ids.
 

@@ -169,6 +169,11 @@ def _is_at_variable(one: Running) -> bool:
     return bool(url) and _serves(one, str(url))
 
 
+def clusters_at(*urls: str) -> list[Running]:
+    """Return this user's clusters on this machine that serve any of the URLs."""
+    return [one for one in running() if any(_serves(one, url) for url in urls)]
+
+
 def _serves(one: Running, url: str) -> bool:
     """Return whether any address in the URL belongs to the cluster."""
     try:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from actors.commands.choosing import chosen_url
+from actors.commands.choosing import chosen_url, clusters_at
 from actors.commands.duration import DurationType
 from actors.commands.edge import RunsByDefault, max_cut_option, print_readings, retry_option
 from actors.commands.failures import CommandFailure, Interrupted
@@ -163,6 +163,7 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
 
 async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
     from actors.links.running import running_link
+    from actors.service_load import reporting_load
 
     async with contextlib.AsyncExitStack() as stack:
         running = await stack.enter_async_context(running_link(settings, report))
@@ -173,6 +174,8 @@ async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
             report(Info(f"metrics at http://{exporter.address}/metrics"))
         await running.subscribed()
         status = running.status()
+        for cluster in clusters_at(settings.source.url, settings.destination.url):
+            stack.enter_context(reporting_load(cluster.config, f"link {running.directory.name}"))
         report(
             Info(f"forwarding from {status.name} to {status.destination}, data in {running.directory}; Ctrl-C ends it")
         )

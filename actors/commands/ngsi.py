@@ -41,6 +41,7 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
     """
     from actors.listener.open_files import allow_open_files
     from actors.ngsi.server import serving
+    from actors.service_load import reporting_load
 
     config = chosen_config(config_path)
     settings = replace(config.ngsi, endpoints=[*config.ngsi.endpoints, *allow])
@@ -49,7 +50,8 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
     async def serve() -> None:
         async with serving(config, discard_unreadable=discard_unreadable) as server:
             click.echo(server.url)
-            await server.maintain()
+            with reporting_load(config, "ngsi"):
+                await server.maintain()
 
     click.get_current_context().with_resource(logging_to_stderr(config.log))
     allow_open_files()

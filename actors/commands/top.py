@@ -51,7 +51,8 @@ OPERATIONS, DECISIONS = 4, 3
 def top(config_path: str | None, once: bool, interval_s: float, as_json: bool) -> None:
     """Watch the cluster on this machine: layers, slices, rates, latency, backlog, and recent scaling decisions.
 
-    Rates and latencies cover the interval between a slice's last two reports to the coordinator.
+    Rates and latencies cover the interval between a slice's last two reports to the coordinator. In CLIENTS,
+    `+N fwd` counts the clients that a connection point forwards to their sessions at another one.
 
     Press q or Ctrl-C to quit. With --json, one JSON line is printed per refresh. If stdout is not a terminal, --json or
     --once is required.

@@ -34,7 +34,7 @@ FOOTER_LEAST = 3
 """Lines reserved for recent scaling operations and autoscaler decisions, if the terminal has at least TALL lines."""
 TALL = 16
 GAP = "  "
-HELD = ("subscriptions", "sessions")
+HELD = ("subscriptions", "sessions", "forwarded_clients")
 """Counts that `top` shows for each broker process, in addition to its rates."""
 
 
@@ -134,6 +134,9 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
     if grid := copied_grid(status):
         lines.append([(f"matchers: {grid_words(grid)}", "")])
     lines += [[_shared_process(slices, len(status["members"]))] for slices in shared_processes(status)]
+    if loads := sorted(status.get("service_loads", {}).items(), key=lambda one: -one[1]):
+        text = ", ".join(f"{name} {load:.0%}" for name, load in loads)
+        lines.append([(f"processes that do not scale: {text}", _use_style(loads[0][1]))])
     if view.trouble:
         lines.append([(view.trouble, "red")])
     recovery = status.get("recovery")
@@ -288,6 +291,12 @@ def _counted(name: str) -> Callable[[_Row], Segment]:
     return cell
 
 
+def _clients(row: _Row) -> Segment:
+    text, style = _counted("sessions")(row)
+    forwarded = row.of.get("forwarded_clients")
+    return f"{text} +{number(forwarded)} fwd" if forwarded else text, style
+
+
 def _memory(row: _Row) -> Segment:
     value = row.of.get("resident_bytes")
     return "" if not value else size_text(value), ""
@@ -302,7 +311,7 @@ COLUMNS = (
     _Column("NOTIF/S", 4, _counted("notifications_per_s")),
     _Column("BACKLOG", 6, _counted("backlog_messages")),
     _Column("SUBSCR", 5, _counted("subscriptions")),
-    _Column("CLIENTS", 4, _counted("sessions")),
+    _Column("CLIENTS", 5, _clients),
     _Column("MEMORY", 3, _memory),
     _Column("PID", 1, lambda row: (row.pid, "dim")),
 )

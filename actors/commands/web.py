@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 
 import click
@@ -41,6 +42,7 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
     kittiwake web --url kittiwakes://broker.example --config portal.yaml
     """
     from actors.connecting import local_client, remote_client
+    from actors.service_load import reporting_load
     from actors.web.addresses import address_lines
     from actors.web.files import PageFiles
     from actors.web.listening import check_files, listen, page_url, with_api_devices
@@ -58,12 +60,17 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
         site = Site(config, partial(remote_client, config, url), local=False, files=PageFiles(reread=dev))
         site.connect()  # fail early on an invalid URL or a missing file
     check_files(config)
+
+    async def serve() -> None:
+        with reporting_load(config, f"web {listener.getsockname()[1]}") if site.local else nullcontext():
+            await serve_for_ever(site, listener)
+
     with listen(config.web if port is None else replace(config.web, port=port)) as listener:
         address = page_url(config, listener)
         click.echo(address)
         if site.local:
             click.echo("\n".join(address_lines(config, address, keep_key=True)), err=True)
         try:
-            run(lambda _: serve_for_ever(site, listener), fast=True)
+            run(lambda _: serve(), fast=True)
         except Interrupted:
             click.echo("kittiwake: down", err=True)

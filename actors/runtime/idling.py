@@ -12,7 +12,17 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from cluster.config import Config
-from cluster.messages import OPERATOR, Event, Heartbeat, LaneDown, LaneUp, Received, Report, StatusRequest
+from cluster.messages import (
+    OPERATOR,
+    Event,
+    Heartbeat,
+    LaneDown,
+    LaneUp,
+    OperatorRequest,
+    Received,
+    Report,
+    StatusRequest,
+)
 
 IDLE_AFTER_NS = 1_500_000_000
 SLICE_TICK_S = 0.52
@@ -58,5 +68,7 @@ def may_idle(config: Config) -> bool:
 def is_routine(event: Event) -> bool:
     """Return whether this is an event that the coordinator also receives while the cluster is idle."""
     if type(event) is Received:
+        if type(event.message) is OperatorRequest:
+            return event.message.command == "service_load"
         return type(event.message) in (Heartbeat, Report, StatusRequest)
     return isinstance(event, LaneUp | LaneDown) and event.peer.layer == OPERATOR

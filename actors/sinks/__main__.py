@@ -23,6 +23,7 @@ async def _serve() -> None:
 
     from actors.admin_client import open_admin
     from actors.logs import start_logging
+    from actors.service_load import reporting_load
     from actors.sinks.sink import SinkRunner
     from cluster.admin import Admin
     from cluster.config import Config
@@ -48,7 +49,8 @@ async def _serve() -> None:
 
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(one) for one in (*(r.run() for r in runners.values()), report(), exit_if_hung())]
-        await stdin.read()
+        with reporting_load(config, "sinks"):
+            await stdin.read()
         for task in running:
             task.cancel()
 

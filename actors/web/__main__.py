@@ -18,6 +18,7 @@ async def _serve(listener: socket.socket) -> None:
     import msgspec
 
     from actors.connecting import local_client
+    from actors.service_load import reporting_load
     from actors.web.server import serve_for_ever
     from actors.web.site import Site
     from cluster.config import Config
@@ -33,8 +34,9 @@ async def _serve(listener: socket.socket) -> None:
     site = Site(config, partial(local_client, config))
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(serve_for_ever(site, listener)), tasks.create_task(exit_if_hung())]
-        async for line in stdin:
-            site.demo = msgspec.json.decode(line)
+        with reporting_load(config, "web"):
+            async for line in stdin:
+                site.demo = msgspec.json.decode(line)
         for task in running:
             task.cancel()
 

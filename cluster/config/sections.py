@@ -329,7 +329,7 @@ class Timing(Settings, frozen=True):
 
     client_heartbeat_ms: A client that is silent for three of these intervals is disconnected.
     client_ping_ms: Interval between pings to an SDK client, which reconnects after three to four intervals of silence.
-    It is at most `client_heartbeat_ms`. null uses that value, or 750 with shared ports and `ray.address`.
+    It is at most `client_heartbeat_ms`. null uses that value, or 750 with `shared: true` and `ray.address`.
     role_heartbeat_ms: Interval between a process's heartbeats to the coordinator. An idle process may send only two per
     second.
     role_lost_ms: A process that sends no heartbeat for this long is replaced. With `store.url`, the limit is at least

@@ -16,6 +16,7 @@ from cluster.coordinator.queries import Queries
 from cluster.coordinator.referrals import ReferralDistribution
 from cluster.coordinator.reloads import Reloads
 from cluster.coordinator.scaling import ScaleRequests
+from cluster.coordinator.service_loads import ServiceLoads
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SinkReports
 from cluster.coordinator.target import TargetError
@@ -62,6 +63,7 @@ class OperatorRequests:
         self._sinks = sinks
         self._reloads = reloads
         self._health = health
+        self.service_loads = ServiceLoads(shared)
         self.referrals = ReferralDistribution(shared)
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
@@ -103,6 +105,9 @@ class OperatorRequests:
                     document = {}
                     for code, count in msgspec.convert(arguments, dict[Refusal, Count]).items():
                         self._shared.ledger.counters[f"logins_{'wrong' if code == 'login' else code}"] += count
+                case "service_load":
+                    document = {}
+                    self.service_loads.record(msgspec.convert(arguments, dict[str, float]))
                 case "configuration":
                     document = self._reloads.answer(request.arguments)
                 case "users":

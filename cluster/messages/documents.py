@@ -117,6 +117,8 @@ class ClusterStatus(TypedDict):
     drains: NotRequired[list[Document]]
     sinks: NotRequired[dict[str, Document]]
     pipeline: NotRequired[Document]
+    service_loads: NotRequired[dict[str, float]]
+    """The share of one core that each process uses which does not scale."""
     health: NotRequired[list[Document]]
     """The faults; see `cluster/health.py`."""
     warnings: NotRequired[list[Document]]

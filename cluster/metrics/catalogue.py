@@ -604,6 +604,12 @@ HEALTH = _gauge(
     "Reasons why the system is unhealthy. The cause is `stalled`, `lost` or `problem`. A link exports its own.",
     labels=("kind", "name", "cause"),
 )
+SERVICE_LOAD = _gauge(
+    "service_load_ratio",
+    COORDINATOR,
+    "Share of one core used by a process that does not scale: the coordinator, `sinks`, `web`, `ngsi` or a link.",
+    labels=("name",),
+)
 
 SINKS = (
     _gauge(
@@ -717,6 +723,7 @@ METRICS: tuple[Metric, ...] = (
     *CLUSTER,
     *OUTPUT,
     HEALTH,
+    SERVICE_LOAD,
     *SINKS,
     *PIPELINE,
     *AUTOSCALER,

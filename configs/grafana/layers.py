@@ -43,6 +43,14 @@ LOAD = Row(
             decimals=0,
         ),
         Panel(
+            "Processes that do not scale",
+            "Share of one core that the coordinator, the sinks, the web and NGSI servers and each link use. More "
+            "slices do not help a process that is near 100 %.",
+            (Query(greatest("service_load_ratio", by="name"), "{{name}}"),),
+            unit="percentunit",
+            thresholds=((0.7, "yellow"), (0.85, "red")),
+        ),
+        Panel(
             "Backlog of messages",
             "The most unacknowledged batches that one slice has sent to a layer. A backlog "
             "that grows above the dashed line raises the alert KittiwakeBacklogGrowing.",

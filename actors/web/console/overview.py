@@ -114,6 +114,7 @@ def cluster_screen(
         "durable_sessions": status["durable_sessions"],
         "books": measures["books"],
         "layers": [_layer(layer, status, rates) for layer in DATA_LAYERS],
+        "service_loads": status.get("service_loads", {}),
         "losses": [{"what": LOSSES[name], "total": count, "recent": recent[name]} for name, count in total.items()],
         "operation": None if status["operation"] is None else _operation(status["operation"]),
     }
@@ -237,6 +238,7 @@ def _layer(layer: str, status: ClusterStatus, rates: Rates) -> Document:
             "shared_process": member.get("shared_process"),
             "subscriptions": member.get("counters", {}).get("subscriptions"),
             "clients": member.get("counters", {}).get("sessions"),
+            "forwarded": member.get("counters", {}).get("forwarded_clients"),
             **member.get("measures", {}),
             "publications_per_s": rates.slices.get((layer, member["slot"])),
         }

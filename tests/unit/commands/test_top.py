@@ -108,6 +108,15 @@ def test_the_title_counts_the_sources_of_all_connection_points() -> None:
     assert "7 clients, 1,200 sources (40 wanted)" in screen(shown, 140, 40)[0]
 
 
+def test_forwarded_clients_and_the_processes_that_do_not_scale_are_shown() -> None:
+    shown = view({"connection_point": 2}, status={"service_loads": {"coordinator": 0.02, "sinks": 0.93}})
+    shown.status["members"][1]["counters"] = {"sessions": 0, "forwarded_clients": 79}
+    lines = screen(shown, 100, 40)
+    assert "processes that do not scale: sinks 93%, coordinator 2%" in lines
+    assert "7 +79 fwd" in lines[-3]
+    assert "0 +79 fwd" in lines[-1]
+
+
 def test_a_wide_screen_shows_all() -> None:
     lines = screen(view(operations=[OPERATION, ABORTED], decisions=[DECISION, HELD]), 140, 40)
     assert lines[0] == "kittiwake local: serving, view 12, 7 clients" + " " * 88 + "12:34:56"

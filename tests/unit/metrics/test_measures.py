@@ -27,7 +27,7 @@ from cluster.messages import (
     Run,
 )
 from cluster.metrics import AUTOSCALER, BY_NAME, DELAY_BUCKETS_MS, METRICS, PIPELINE, SINKS, SLICE_LABELS, Kind
-from cluster.metrics.catalogue import HEALTH
+from cluster.metrics.catalogue import HEALTH, SERVICE_LOAD
 from cluster.metrics.histogram import VECTOR, Histogram
 from cluster.metrics.measures import Measures
 from cluster.metrics.observed import Ledger
@@ -82,7 +82,7 @@ def test_names_follow_the_rules_and_none_comes_twice() -> None:
         own = [label for label in metric.labels if label not in SLICE_LABELS] or (
             ["layer"] if metric.labels == ("layer",) else []
         )
-        if metric not in (*AUTOSCALER, *SINKS, *PIPELINE, HEALTH):
+        if metric not in (*AUTOSCALER, *SINKS, *PIPELINE, HEALTH, SERVICE_LOAD):
             assert len(own) == (0 if set(metric.values) == {""} else 1)
         assert not {"client", "client_id", "subscription", "publisher"} & set(metric.labels)
 

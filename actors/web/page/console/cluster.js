@@ -25,7 +25,7 @@ export const refresh = () => overview.load();
 export function view() {
   if (!overview.data) return failureView(overview);
   const { publications_per_s, notifications_per_s, delay_ms, books, layers, losses, operation } = overview.data;
-  const { clients, durable_sessions } = overview.data;
+  const { clients, durable_sessions, service_loads } = overview.data;
   return html`
     ${failureView(overview)}
     <div class="columns four">
@@ -40,6 +40,7 @@ export function view() {
         <span>back to the subscribers' connection points: ${plural(layers[0].backlog, "message")} in flight</span>
       </p>
     </div>
+    ${servicesView(Object.entries(service_loads))}
     <div class="columns">
       <section class="card stack"><h2>What was lost, and why</h2>${lossesView(losses)}</section>
       <section class="card stack">
@@ -84,6 +85,7 @@ function sliceView(layer, slice) {
     publications_per_s != null && `${compact(publications_per_s)}/s`,
     layer === "matcher" && subscriptions != null && plural(subscriptions, "filter"),
     layer === "connection_point" && clients != null && plural(clients, "client"),
+    slice.forwarded && `${count(slice.forwarded)} more forwarded`,
     resident_bytes && `${count(resident_bytes / 1e6)} MB`,
     slice.shared_process && "in the shared process",
   ];
@@ -92,6 +94,18 @@ function sliceView(layer, slice) {
     <progress aria-hidden="true" value=${use ?? 0}></progress>
     <p class="muted">${facts.filter(Boolean).join(" · ")}</p>
   </li>`;
+}
+
+/** @param {[string, number][]} loads */
+function servicesView(loads) {
+  if (!loads.length) return nothing;
+  return html`<section class="card stack">
+    <h2>Processes that do not scale</h2>
+    <table>
+      <thead><tr><th>Process</th><th class="number">Share of one core</th></tr></thead>
+      <tbody>${loads.map(([name, load]) => html`<tr><td>${name}</td><td class="number">${percent(load)}</td></tr>`)}</tbody>
+    </table>
+  </section>`;
 }
 
 /** @param {{what: string, recent: number, total: number}[]} losses */
