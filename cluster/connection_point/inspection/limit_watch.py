@@ -19,6 +19,7 @@ from cluster.messages import Log
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 LOG_AGAIN_MS = 3_600_000
+MEMORY_EVERY_MS = 10_000  # a measurement can take a millisecond
 USERS_PER_CHECK, QUOTAS_REPORTED = 200, 32
 
 
@@ -40,6 +41,7 @@ class LimitWatch:
         self._reported_users: list[str] = []
         self.memory_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of the machine's or container's memory. The shell sets it."""
+        self._memory, self._memory_due_ms = 0.0, 0
 
     def check(self) -> None:
         """Update `gauges`, and log each limit that is nearly or fully used."""
@@ -105,7 +107,9 @@ class LimitWatch:
         parts, durable = self._parts, self._config.durable
         connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.folds.budgets
         yield self._use(*connections.fill(), has_refused=self._has_risen("connections", connections.refused_at_limit))
-        yield self._use(MEMORY, self.memory_fill(), has_refused=False)
+        if parts.clock.now_ms >= self._memory_due_ms:
+            self._memory, self._memory_due_ms = self.memory_fill(), parts.clock.now_ms + MEMORY_EVERY_MS
+        yield self._use(MEMORY, self._memory, has_refused=False)
         limit, setting = durable.session_limit
         if limit:  # 0 turns durable sessions off
             yield self._use(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))

@@ -38,7 +38,7 @@ def test_the_quotas_in_use_are_reported_while_users_take_turns(monkeypatch) -> N
 def test_scarce_memory_is_a_warning() -> None:
     edge = edge_for()
     edge.machine.limit_watch.memory_fill = lambda: 0.85
-    edge.pass_ms(2000)
+    edge.pass_ms(11_000)
     (warning,) = warnings_in({"members": [{"layer": "connection_point", "slot": 0, "counters": edge.machine.gauges()}]})
     assert warning.text.startswith("the memory of the machine or container is 85 % used")
 
