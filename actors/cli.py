@@ -45,6 +45,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("scale", "scale", "Change the number of slices in a layer."),
         CommandEntry("replace", "scale", "Replace a slice with a new process."),
         CommandEntry("drain", "drain", "Move everything off a machine."),
+        CommandEntry("rebalance", "rebalance", "Even out the load of the connection points."),
         CommandEntry("transitions", "scale", "Show recent scaling operations."),
         CommandEntry("abort", "scale", "Abort the running scaling operation."),
         CommandEntry("autoscaler", "autoscaler", "Inspect and control the autoscaler."),

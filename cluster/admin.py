@@ -8,6 +8,7 @@ async with launch(config) as broker:
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, cast
 
@@ -34,7 +35,7 @@ from cluster.verdict import judged
 POLL_S = 0.05
 DRAIN_POLL_S = 0.2
 TAKEOVER_S = 60.0
-"""How long a caller that waits for a drain tolerates the absence of a coordinator."""
+"""How long a caller that waits for a drain or for rebalancing tolerates the absence of a coordinator."""
 
 Question = OperatorRequest | StatusRequest
 Ask = Callable[[Question], Awaitable[Answer | Status]]
@@ -139,19 +140,20 @@ class Admin:
                         if one not in reported:
                             progress(one)
                     reported = draining
-                    machines = [one | {"name": names[one["node"]]} for one in await self._drain_progress([*names])]
+                    answer = await self._poll("drain", {"action": "progress", "nodes": [*names]})
+                    machines = [one | {"name": names[one["node"]]} for one in answer["machines"]]
         except TimeoutError as error:
             waiting = reported[0]["waiting_for"]
             raise KittiwakeError(f"the drain of {node} is still waiting for {waiting} after {timeout_s:g} s") from error
         return machines
 
-    async def _drain_progress(self, nodes: list[str]) -> list[Document]:
-        """Ask for the progress of drains after a pause, and keep asking while the coordinator changes."""
+    async def _poll(self, command: str, arguments: Document) -> Document:
+        """Ask for progress after a pause, and keep asking while the coordinator changes."""
         deadline_s = asyncio.get_running_loop().time() + TAKEOVER_S
         while True:
             await asyncio.sleep(DRAIN_POLL_S)
             try:
-                return list((await self._request("drain", {"action": "progress", "nodes": nodes}))["machines"])
+                return await self._request(command, arguments)
             except KittiwakeError:
                 if asyncio.get_running_loop().time() > deadline_s:
                     raise
@@ -159,6 +161,40 @@ class Admin:
     async def undrain(self, node: str) -> list[Document]:
         """Put a machine back in service, and return its state as `drain` does. Slices that are moving finish first."""
         return list((await self._request("drain", {"action": "undo", "node": node}))["machines"])
+
+    async def rebalance(
+        self,
+        *,
+        plan: bool = False,
+        wait: bool = True,
+        timeout_s: float | None = None,
+        progress: Callable[[Document], None] = lambda result: None,
+    ) -> Document:
+        """Move clients until the connection points have an even load. Measuring the load takes two seconds.
+
+        Args:
+            plan: Whether only to return the moves that would come first.
+            progress: Called with each new intermediate result while waiting.
+
+        Returns:
+            A dict with the `state` (running, planned, even or uneven), its `reason`, the number of clients `moved`, the
+                pending `moves` (`from`, `to`, `clients`), the `reconnects` that their round causes, and the
+                `connection_points` as last measured (`slot`, `clients`, `load_share`).
+
+        Raises:
+            KittiwakeError: The timeout expired, which does not stop the moves.
+        """
+        arguments = {"id": secrets.token_hex(8), "plan": plan}
+        result, reported = await self._request("rebalance", arguments), None
+        try:
+            async with time_limit(timeout_s):
+                while wait and result["state"] == "running":
+                    if (news := (result["reason"], result["moves"])) != reported:
+                        progress(result)
+                    result, reported = await self._poll("rebalance", arguments), news
+        except TimeoutError as error:
+            raise KittiwakeError(f"rebalancing is still running after {timeout_s:g} s") from error
+        return result
 
     async def plan(
         self,

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from cluster.config.documents import path_of
-from cluster.config.sections import Config, FoldingSettings, ProcessSettings
+from cluster.config.sections import Config, FoldingSettings, ProcessSettings, RebalancingSettings
 
 LIVE_LIMITS = {
     "client_limits": ("connections", "waiting_clients", "subscriptions", "sources", "cluster_sources"),
@@ -39,6 +39,7 @@ _LATER_DEFAULTS = [
     ("pipeline", None),
     ("folding.divide_keys", FoldingSettings().divide_keys),
     *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),
+    *((f"rebalancing.{name}", value) for name, value in msgspec.structs.asdict(RebalancingSettings()).items()),
 ]
 """Keys that a running cluster of an earlier release lacks, with the values that count as no change."""
 _FORMER_DEFAULTS = {

@@ -371,6 +371,18 @@ class Transitions(Settings, frozen=True):
     move_clients_ms: Positive = 30_000
 
 
+class RebalancingSettings(Settings, frozen=True):
+    """How clients move between connection points to even out their load.
+
+    automatic: With false, only `kittiwake rebalance` evens out the load, and an added connection point gets only new
+    clients.
+    clients_per_s: Maximum number of clients that move per second, in the whole cluster.
+    """
+
+    automatic: bool = True
+    clients_per_s: Positive = 500
+
+
 class Metrics(Settings, frozen=True):
     """The Prometheus endpoints.
 
@@ -508,6 +520,7 @@ class Config(Settings, frozen=True):
     log: LogSettings = LogSettings()
     pipeline: PipelineSettings | None = None
     processes: ProcessSettings = ProcessSettings()
+    rebalancing: RebalancingSettings = RebalancingSettings()
 
     @property
     def starts_shared(self) -> bool:

@@ -26,6 +26,7 @@
     repairs            restores the matcher grid after a failover
     balancing          moves slices to a machine that was added or has come back
     budgets            checks that a move fits the limits of the connection points that take it
+    rebalancing        moves clients between connection points until their load is even
     splitting          splits a busy shared process, and merges quiet ones
     drains             moves everything off a machine
     recoveries         replaces dead slices

@@ -44,6 +44,7 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.placement import Placement
 from cluster.coordinator.queries import Queries
+from cluster.coordinator.rebalancing import Rebalancing
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.reloads import Reloads
@@ -68,6 +69,7 @@ from cluster.messages import (
     CONNECTION_POINT,
     Answer,
     AskSeen,
+    AwaitClient,
     ClientBegan,
     ClientsMoved,
     ConditionReport,
@@ -113,6 +115,7 @@ from cluster.messages import (
 )
 from cluster.messages.conditions import PartReport
 from cluster.messages.documents import ClusterStatus
+from cluster.messages.rebalancing import ClientsChosen, LoadMeasured
 from cluster.metrics.observed import Observed
 
 
@@ -168,6 +171,7 @@ class Coordinator:
         self._splitting = Splitting(shared, config, operations, scaling) if sharing.placement == "auto" else None
         self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
+        self._rebalancing = Rebalancing(shared, config, operations, scaling.budgets)
         self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
@@ -177,7 +181,17 @@ class Coordinator:
         self.pipeline = PipelineReports(shared, config)
         self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate)
         self._requests = OperatorRequests(
-            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self.health
+            shared,
+            operations,
+            scaling,
+            queries,
+            users,
+            conditions,
+            self.drains,
+            self.sinks,
+            self.reloads,
+            self.health,
+            self._rebalancing,
         )
         self.service_loads = self._requests.service_loads
         self._cold = cold
@@ -281,6 +295,7 @@ class Coordinator:
                 if self._balancing is not None:
                     self._balancing.tick()
                 self._conditions.tick()
+                self._rebalancing.tick()
                 self.health.tick()
             case _:
                 pass
@@ -322,6 +337,8 @@ class Coordinator:
                 | ClientBegan()
             ):
                 self._logins.take(peer, message)
+            case AwaitClient():
+                self._shared.out += self._shared.sessions.await_client(peer.slot, message)
             case TakeoverBarrier():
                 self._logins.route(message)
             case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired() | PartReport():
@@ -340,6 +357,8 @@ class Coordinator:
             case ClientsMoved(number):
                 self._leavers.moved(peer, number)
                 self._steps.advance()
+            case LoadMeasured() | ClientsChosen():
+                self._rebalancing.take(peer.slot, message)
             case Left():
                 self._leavers.left(peer)
                 self._steps.left(peer)
@@ -396,7 +415,7 @@ class Coordinator:
 
     def observed(self) -> Observed:
         """Return a snapshot of the cluster for the autoscaler."""
-        return replace(self._measures.observed(), floor=self._budgets.floor())
+        return replace(self._measures.observed(), floor=self._budgets.floor(), rebalancing=self._rebalancing.is_filling)
 
     def gauges(self) -> dict[str, int]:
         """Return the coordinator's counters and gauges, keyed as in `metrics/catalogue.py`."""

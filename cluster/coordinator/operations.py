@@ -40,10 +40,22 @@ class Operations:
     @property
     def is_idle(self) -> bool:
         """Whether the cluster serves, and has no operation, repair, recovery or leaving slice to finish."""
+        return self.is_settled and self._shared.transition is None
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the cluster is idle, apart from a barrier."""
         shared = self._shared
-        if shared.state is not State.SERVING or self.running or shared.stored.repair is not None:
-            return False
-        return shared.transition is None and shared.recovery is None and not shared.stored.leaving
+        is_finishing = shared.stored.repair is not None or shared.stored.leaving
+        return shared.state is State.SERVING and not self.changes_slices and not is_finishing
+
+    @property
+    def changes_slices(self) -> bool:
+        """Whether an operation, a recovery or a view change runs. A barrier changes only the epoch, and is ignored."""
+        step = self._shared.transition
+        if step is not None and (step.before.members, step.before.owners) != (step.after.members, step.after.owners):
+            return True
+        return self.running or self._shared.recovery is not None
 
     @property
     def changes_placement(self) -> bool:

@@ -13,6 +13,7 @@ from cluster.coordinator.drains import Drains
 from cluster.coordinator.health import HealthWatch
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.queries import Queries
+from cluster.coordinator.rebalancing import Rebalancing
 from cluster.coordinator.referrals import ReferralDistribution
 from cluster.coordinator.reloads import Reloads
 from cluster.coordinator.scaling import ScaleRequests
@@ -52,6 +53,7 @@ class OperatorRequests:
         sinks: SinkReports,
         reloads: Reloads,
         health: HealthWatch,
+        rebalancing: Rebalancing,
     ) -> None:
         self._shared = shared
         self._operations = operations
@@ -63,6 +65,7 @@ class OperatorRequests:
         self._sinks = sinks
         self._reloads = reloads
         self._health = health
+        self._rebalancing = rebalancing
         self.service_loads = ServiceLoads(shared)
         self.referrals = ReferralDistribution(shared)
 
@@ -81,6 +84,8 @@ class OperatorRequests:
                     self._drains.aborted()
                 case "drain":
                     document = self._drains.answer(arguments)
+                case "rebalance":
+                    document = self._rebalancing.answer(request.arguments)
                 case "autoscaler":
                     if autoscaler is None:
                         raise TargetError("this cluster has no autoscaler: its configuration names no policy")

@@ -32,7 +32,7 @@ class Observed:
     sizes: Mapping[str, int]
     """The number of processes in each layer; empty until the cluster has formed."""
     changing: bool
-    """Whether a scaling operation, a change of the cluster view or a failure recovery is in progress."""
+    """Whether a scaling operation, a recovery or a view change other than a barrier is in progress."""
     slices: Mapping[Peer, Slice]
     last_done: tuple[int, int] | None = None
     """The id and the duration in ms of the last completed operation, such as scaling a layer, if any."""

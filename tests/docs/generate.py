@@ -263,7 +263,7 @@ TOPICS = {
         Topic("cluster", "Running a cluster", "kittiwake (demo|up|reload|stop|status|top|web|ngsi|config|completion)"),
         Topic("edge", "Running an edge", "kittiwake edge"),
         Topic("link", "Linking brokers", "kittiwake link"),
-        Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
+        Topic("scaling", "Scaling", "kittiwake (scale|replace|rebalance|transitions|abort|autoscaler|policy)"),
         Topic("store", "Stored state", "kittiwake (store|backup|restore)"),
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
         Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
@@ -279,7 +279,7 @@ TOPICS = {
         Topic(
             "cluster",
             "Cluster settings",
-            "Top level|layers|processes|ray|store|lanes.*|flow|timing|transitions|metrics|log",
+            "Top level|layers|processes|ray|store|lanes.*|flow|timing|transitions|rebalancing|metrics|log",
         ),
         Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
         Topic("storage", "Storage settings", "durable|valid|output"),

@@ -464,6 +464,7 @@ class Folds:
         if self.away_since_us:
             self._end_pause()
         self._counters["folded"] += 1
+        folded.session.traffic.folded += 1
         if folded.is_part:
             self._counters["folded_divided"] += 1
         now_us = self._clock.time_us

@@ -1,0 +1,190 @@
+"""Measures the load of a connection point's sessions, and chooses which of them to give away.
+
+The work is done only when the coordinator asks (`coordinator/rebalancing.py`), from the sessions' traffic counters. A
+request is a generator that advances once per tick, so that many sessions cause no stall. A new request replaces it.
+
+Sessions that a move disrupts least go first. Among those, a cross-section moves: the same fraction of busy and quiet
+ones. Taking only the busiest would need fewer moves, but would sort the clients by kind, so that every error in the
+costs became an imbalance. It would also mistake a device that reports once a minute, and just has, for a busy one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Generator, Iterator
+
+import numpy as np
+
+from cluster.connection_point.migration.client_moves import ClientMoves
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import COORDINATOR_PEER, Send
+from cluster.messages.ids import SESSION_MASK
+from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
+
+MESSAGE_US, BATCHED_US, READING_US = 100, 3, 30
+"""The cost of a publication that arrives alone, of one in an SDK batch, and of a reading in a rule.
+
+These are rounded from the benchmarks. Only their ratios matter.
+"""
+NOTIFICATION = 1 / 3
+"""The cost of a notification, in publications. That of a durable session is 1, because it is stored and settled."""
+UNBATCHED_PER_S = 20
+"""The rate up to which an SDK client's messages are assumed to travel alone."""
+CONNECTED_US, OFFLINE_US = 5, 1
+"""The load of a session without traffic."""
+PER_TICK = 1000
+BATCH_SUBSCRIPTIONS = 1000
+"""A batch ends at this many subscriptions, because the taker must register them all at once."""
+LONG_QUEUE = 10_000
+"""A session with more queued notifications is chosen late, because its queue has to be copied."""
+PATIENCE_MS = 1000
+"""How long a batch waits for the SDK clients that move by themselves."""
+SLACK = 0.05
+"""The fraction by which the chosen load may miss a share."""
+
+
+class Shedding:
+    """Serves the coordinator's requests to measure, choose and move sessions."""
+
+    def __init__(self, clock: Clock, table: ClientTable, out: Output, moves: ClientMoves) -> None:
+        self._clock = clock
+        self._sessions = table.sessions
+        self._out = out
+        self._moves = moves
+        self.request: Iterator[None] | None = None
+        self._keys: list[int] = []
+        """The keys of the sessions in the last measurement."""
+        self._loads = np.zeros(0)
+        """The load of each of these sessions."""
+        self._chosen: dict[int, deque[int]] = {}
+        """The keys of the sessions to move, by taker."""
+
+    def take(self, message: MeasureLoad | ChooseClients | ShedClients) -> None:
+        match message:
+            case MeasureLoad():
+                self.request = self._measure(message)
+            case ChooseClients():
+                self.request = self._choose(message)
+            case ShedClients():
+                self.request = self._shed(message)
+        self.tick()
+
+    def tick(self) -> None:
+        if self.request is not None:
+            next(self.request, None)
+
+    def _reply(self, message: LoadMeasured | ClientsChosen) -> None:
+        self.request = None
+        self._out.append(Send(COORDINATOR_PEER, message))
+
+    def _measure(self, request: MeasureLoad) -> Iterator[None]:
+        sessions = list(self._sessions.values())
+        samples, self._keys, self._chosen = np.zeros((len(sessions), 2)), [], {}
+        for first in range(0, len(sessions), PER_TICK):
+            if first:
+                yield
+            some = sessions[first : first + PER_TICK]
+            samples[first : first + PER_TICK] = [_sample(one, self._clock.now_ms) for one in some]
+            self._keys += [one.key for one in some]
+        loads = self._loads = samples[:, 0]
+        noise = math.sqrt(samples[:, 1].sum())
+        self._reply(LoadMeasured(request.number, len(loads), float(loads.sum()), float(loads.max(initial=0)), noise))
+
+    def _choose(self, request: ChooseClients) -> Iterator[None]:
+        order, reconnects = np.argsort(-self._loads, kind="stable"), 0
+        for share in request.shares:
+            chosen = yield from self._fill(share, order.tolist(), share.taker not in request.without_rules)
+            if chosen:
+                self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
+                reconnects += sum(map(bool, chosen.values()))
+                order = order[~np.isin(order, list(chosen))]
+        self._reply(ClientsChosen(request.number, self._waiting(), reconnects))
+
+    def _fill(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
+        """Choose the sessions for one share. Return the disruption of each, by its index in the measurement."""
+        movable: defaultdict[tuple[int, bool], list[int]] = defaultdict(list)
+        for count, index in enumerate(order, 1):
+            if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
+                session = self._sessions[self._keys[index] & SESSION_MASK]
+                if with_rules or not session.folds:
+                    movable[disruption, session.queue.queued > LONG_QUEUE].append(index)
+            if count % PER_TICK == 0:
+                yield
+        loads, missing = self._loads.tolist(), share.load
+        chosen: dict[int, int] = {}
+        single: dict[int, int] = {}
+        for (disruption, _), indexes in sorted(movable.items()):
+            taken = _cross_section(indexes, loads, missing)
+            if (load := sum(loads[index] for index in taken)) > 2 * SLACK * share.load:  # else not worth the moves
+                chosen |= dict.fromkeys(taken, disruption)
+                missing -= load
+            elif not single:
+                larger = [index for index in indexes if share.load < loads[index] <= share.single]
+                single = dict.fromkeys(larger[-1:], disruption)
+            yield
+        return chosen or single
+
+    def _session(self, key: int) -> Session | None:
+        session = self._sessions.get(key & SESSION_MASK)
+        return session if session is not None and session.key == key and not session.moved else None
+
+    def _disruption(self, key: int, taker: int) -> int | None:
+        session = self._session(key)
+        # The division planner spreads the parts of divided conditions, and would undo such a move.
+        if session is None or (session.folds and any(one.is_part for one in session.folds.values())):
+            return None
+        return self._moves.disruption(session, taker)
+
+    def _shed(self, request: ShedClients) -> Iterator[None]:
+        # If the coordinator has given up meanwhile, a batch that starts late could run during an operation. So the
+        # request is answered without waiting, and repeated.
+        chosen = None if self._moves.is_busy else self._chosen.get(request.taker)
+        batch: list[Session] = []
+        subscriptions = 0
+        while chosen and len(batch) < request.count and subscriptions < BATCH_SUBSCRIPTIONS:
+            if self._disruption(key := chosen.popleft(), request.taker) is not None:
+                batch.append(self._sessions[key & SESSION_MASK])
+                subscriptions += len(batch[-1].subscriptions.held)
+        if batch:
+            self._moves.move(batch, request.taker, request.address)
+        until_ms = self._clock.now_ms + PATIENCE_MS
+        while staying := sum(self._session(one.key) is one for one in batch):
+            if not self._moves.is_busy and self._clock.now_ms > until_ms:
+                break
+            yield
+        self._reply(ClientsChosen(request.number, self._waiting(), moved=len(batch) - staying))
+
+    def _waiting(self) -> dict[int, int]:
+        return {taker: len(keys) for taker, keys in self._chosen.items() if keys}
+
+
+def _cross_section(indexes: list[int], loads: list[float], wanted: float) -> list[int]:
+    """Return evenly spaced ones of `indexes`, which descend by load, with about the wanted load in total."""
+    slack, taken = SLACK * wanted, []
+    fitting = [index for index in indexes if loads[index] <= wanted + slack]
+    total, due = sum(loads[index] for index in fitting), 0.0
+    fraction = wanted / max(total, 1)
+    for index in fitting:
+        load = loads[index]
+        due += fraction * load  # the lighter sessions that follow make up for the rounding
+        if load / 2 <= due and load <= wanted + slack:
+            taken.append(index)
+            due, wanted = due - load, wanted - load
+    return taken
+
+
+def _sample(session: Session, now_ms: int) -> tuple[float, float]:
+    """Return a session's load since its last sample, and the variance of that estimate."""
+    traffic = session.traffic
+    messages = traffic.published + traffic.durable_sent + NOTIFICATION * session.outbox.flight.sent
+    then_ms, messages_then, folded_then = traffic.load_sample or (0, messages, traffic.folded)
+    traffic.load_sample = now_ms, messages, traffic.folded
+    seconds = (now_ms - then_ms or 1) / 1000
+    per_s = (messages - messages_then) / seconds
+    alone = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
+    load = MESSAGE_US * alone + BATCHED_US * (per_s - alone) + READING_US * (traffic.folded - folded_then) / seconds
+    return load + (OFFLINE_US if session.connection is None else CONNECTED_US), MESSAGE_US * load / seconds

@@ -1,0 +1,328 @@
+"""Moves clients between connection points until their load is even.
+
+A *round* has three phases. In each, the coordinator waits for all replies (`connection_point/migration/shedding.py`):
+
+1. Measure: every connection point reports its load over the same interval.
+2. Choose: the *givers*, which are above the mean, choose sessions for the *takers*, which are below it.
+3. Shed: the givers move these sessions in batches, at the configured pace.
+
+A *run* repeats rounds until the load is even, because a saturated giver shows its demand only once it is relieved. A
+run starts after growth, on request, or when one connection point stays overloaded. Between runs, only the first phase
+repeats. Nothing is persisted: after an operation, a recovery or a takeover, the load is measured again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from statistics import fmean
+from typing import Any
+
+import msgspec
+
+from cluster.config import Config
+from cluster.coordinator.budgets import RULES, Budgets
+from cluster.coordinator.operations import Operations
+from cluster.coordinator.shared import SharedState
+from cluster.health import NEAR_PERCENT
+from cluster.helpers.quantities import plural
+from cluster.messages import CONNECTION_POINT, Log, Peer, Report, Send
+from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
+from cluster.metrics.aggregates import rate
+
+EVEN, UNEVEN, LOPSIDED = 1.07, 1.15, 1.25
+"""The multiples of the mean load at which a run ends, a run starts, and the autoscaler should wait for the run."""
+CLIENTS_MIN, BUSY_MIN = 100, 0.5
+"""With fewer clients in the cluster and no connection point this busy, the load is too small to measure unasked."""
+RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
+"""The duration of a measurement during a run, and its minimum duration between runs."""
+PATIENCE = 3
+"""The number of successive measurements in which a connection point must be overloaded to start a run."""
+RECONNECT_MS = 8000
+"""The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
+BATCH_MAX = 250
+ROUNDS_MAX = 8
+STUCK_MS = 60_000
+PAUSES_S = (15, 60, 300, 1800, 3600)
+"""The pauses after successive runs that have failed."""
+REQUESTS_KEPT = 32
+
+
+def plan_shares(
+    measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], tolerance: float
+) -> dict[int, list[Share]]:
+    """Return each giver's shares, or nothing if no load that moves could lower exceeds `tolerance` times the mean."""
+    # A saturated connection point slows its clients, which hides some demand. A factor with a step would oscillate.
+    factors = {slot: 1 + max(busy[slot] - 0.8, 0) for slot in measured.keys() - hot_slots(measured)}
+    loads = {slot: measured[slot].load * factors[slot] for slot in sorted(factors)}
+    mean = fmean(loads.values())
+    if all(load <= max(tolerance * mean, mean + 1.5 * measured[slot].noise) for slot, load in loads.items()):
+        return {}
+    shares: dict[int, list[Share]] = {}
+    while True:
+        giver, taker = max(loads, key=loads.__getitem__), min(loads, key=loads.__getitem__)
+        amount = min(loads[giver] - mean, mean - loads[taker])
+        if loads[giver] <= 1.03 * mean:
+            return shares
+        single = 0.6 * (loads[giver] - loads[taker])
+        shares.setdefault(giver, []).append(Share(taker, amount / factors[giver], single / factors[giver]))
+        loads[giver] -= amount
+        loads[taker] += amount
+
+
+def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
+    """Return the slots that one client overloads by itself, and that would gain little from losing the others."""
+    mean = fmean(one.load for one in measured.values())
+    return [slot for slot, one in measured.items() if one.hottest > max(EVEN * mean, 0.8 * one.load)]
+
+
+class RebalanceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An operator's request. Repeating it returns its progress, or starts it again at a new coordinator."""
+
+    id: str
+    plan: bool = False
+
+
+class Rebalancing:
+    """Decides when clients move between the connection points that stay, and how many."""
+
+    def __init__(self, shared: SharedState, config: Config, operations: Operations, budgets: Budgets) -> None:
+        self._shared = shared
+        self._settings = config.rebalancing
+        self._operations = operations
+        self._budgets = budgets
+        self._slots: tuple[int, ...] = ()
+        self._requests: dict[RebalanceRequest, dict[str, Any] | None] = {}
+        """The latest requests of operators, each with its result once it has one."""
+        self._then: Callable[[], None] = self._begin_interval
+        """The next step, which runs when `_awaited` is empty and `_due_ms` has come."""
+        self._awaited: set[int] = set()
+        self._number = self._due_ms = self._progress_ms = 0
+
+        self._measured: dict[int, LoadMeasured] = {}
+        self._reports: dict[int, Report | None] = {}
+        """The metric reports at the start of the measured interval."""
+        self._chosen: dict[int, ClientsChosen] = {}
+        self._expected: dict[int, tuple[int, int]] = {}
+        """The number of sessions before the last round that moved any, and its planned change, by slot."""
+        self._overloaded: Counter[int] = Counter()
+        self._is_running = self._is_lopsided = False
+        self._rounds = self._moved = self._reconnects = self._failures = self._resume_ms = 0
+
+    @property
+    def is_filling(self) -> bool:
+        """Whether a run is about to relieve the busiest connection point substantially."""
+        return self._is_running and self._is_lopsided
+
+    def answer(self, arguments: bytes) -> dict[str, Any]:
+        """Start or follow an operator's request. See `Admin.rebalance` for the result."""
+        request = msgspec.json.decode(arguments, type=RebalanceRequest)
+        if request not in self._requests:
+            if not self._is_attentive():
+                self._restart()
+                self._measured = {}
+            if not request.plan and not self._is_running:
+                self._is_running, self._expected = True, {}
+            self._requests = dict([*self._requests.items(), (request, None)][-REQUESTS_KEPT:])
+        waits = "" if self._may_move() else "waiting for an operation or a recovery to end"
+        return self._requests[request] or self._document("running", waits)
+
+    def take(self, slot: int, reply: LoadMeasured | ClientsChosen) -> None:
+        if reply.number != self._number or slot not in self._awaited:
+            return
+        self._awaited.remove(slot)
+        if isinstance(reply, LoadMeasured):
+            self._measured[slot] = reply
+        else:
+            self._chosen[slot] = reply
+            self._moved += reply.moved
+            if reply.moved:
+                self._progress_ms = self._shared.now_ms
+
+    def tick(self) -> None:
+        shared = self._shared
+        if not self._may_move():
+            self._restart()
+            return
+        slots = tuple(shared.in_force.connection_points)
+        if slots != self._slots:
+            former, self._slots, self._measured = self._slots, slots, {}
+            self._rounds = self._failures = self._resume_ms = 0
+            self._restart()
+            if former and set(slots) - set(former) and self._is_watching():
+                self._is_running = self._is_lopsided = True
+        if (self._awaited or self._chosen) and shared.now_ms - self._progress_ms > STUCK_MS:
+            self._fail(f"no client has moved for {STUCK_MS // 1000} s")
+        elif not self._awaited and shared.now_ms >= self._due_ms:
+            self._then()
+
+    def _may_move(self) -> bool:
+        return self._operations.is_settled and not any(map(self._shared.lost, self._shared.records.values()))
+
+    def _is_attentive(self) -> bool:
+        """Return whether a run or an operator waits for the next measurement."""
+        return self._is_running or None in self._requests.values()
+
+    def _is_watching(self) -> bool:
+        """Return whether a run may start automatically."""
+        shared = self._shared
+        if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._resume_ms:
+            return False
+        return len(shared.sessions) >= CLIENTS_MIN or max(map(self._busy, self._slots)) >= BUSY_MIN
+
+    def _busy(self, slot: int) -> float:
+        record = self._shared.records[Peer(CONNECTION_POINT, slot)]
+        earlier = self._reports.get(slot) or record.measured_before
+        return 0 if record.measured is None else min((rate((earlier, record.measured), "useful_us") or 0) / 1e6, 1)
+
+    def _restart(self) -> None:
+        """Abandon the round. A batch in flight ends by itself."""
+        self._awaited, self._chosen, self._reports, self._expected = set(), {}, {}, {}
+        self._overloaded.clear()
+        self._after(0, self._begin_interval)
+
+    def _after(self, delay_ms: int, step: Callable[[], None]) -> None:
+        """Set the next step, and the number of the requests whose replies it waits for."""
+        self._due_ms, self._then = self._shared.now_ms + delay_ms, step
+        self._number = max(self._number + 1, self._shared.now_ms)  # differs from those of an earlier coordinator
+
+    def _ask(self, slot: int, request: MeasureLoad | ChooseClients | ShedClients) -> None:
+        self._awaited.add(slot)
+        self._shared.out.append(Send(Peer(CONNECTION_POINT, slot), request))
+
+    def _measure(self, step: Callable[[], None] | None = None) -> None:
+        self._after(0, step or self._plan)
+        self._progress_ms = self._shared.now_ms
+        for slot in self._slots:
+            self._ask(slot, MeasureLoad(self._number))
+
+    def _begin_interval(self) -> None:
+        """Take a measurement only to discard it, because it covers moves or an unknown time."""
+        if self._is_attentive() or self._is_watching():
+            self._measure(self._await_interval)
+
+    def _await_interval(self) -> None:
+        self._reports = {slot: self._shared.records[Peer(CONNECTION_POINT, slot)].measured for slot in self._slots}
+        # Visiting at most 2,000 sessions a second keeps the cost of watching below 1 % of a core.
+        watch_ms = max(WATCH_INTERVAL_MS, *(one.sessions // 2 for one in self._measured.values()))
+        self._after(RUN_INTERVAL_MS if self._is_attentive() else watch_ms, self._measure)
+
+    def _plan(self) -> None:
+        measured, busy = self._measured, {slot: self._busy(slot) for slot in self._slots}
+        shares = plan_shares(measured, busy, EVEN if self._rounds else UNEVEN)
+        self._is_lopsided = bool(plan_shares(measured, busy, LOPSIDED))
+        if not self._is_attentive():
+            self._overloaded = Counter({slot: self._overloaded[slot] + 1 for slot in shares})
+            if not self._is_watching():
+                self._restart()
+                return
+            if max(self._overloaded.values(), default=0) < PATIENCE:
+                self._await_interval()
+                return
+            self._is_running = True
+        if not shares and (hot := hot_slots(measured)):
+            self._end("uneven", f"one client causes most of the load of connection_point {hot[0]}")
+        elif not shares:
+            self._end("even")
+        elif self._rounds >= ROUNDS_MAX:
+            self._fail(f"the load is still shifting after {ROUNDS_MAX} rounds of moves")
+        else:
+            self._after(0, self._begin_moves)
+            for slot, some in shares.items():
+                full = [one.taker for one in some if self._budgets.refusal(dict.fromkeys(shares, 0), [one.taker])]
+                self._ask(slot, ChooseClients(self._number, some, full))
+
+    def _was_undone(self) -> bool:
+        """Return whether no connection point shows even a third of the last round's change in sessions."""
+        shown = [(self._measured[slot].sessions - before) / change for slot, (before, change) in self._expected.items()]
+        return max(shown, default=1) < 1 / 3
+
+    def _begin_moves(self) -> None:
+        refusal = self._drop_refused()
+        changes: Counter[int] = Counter()
+        for giver, chosen in self._chosen.items():
+            changes.update({giver: -sum(chosen.waiting.values()), **chosen.waiting})
+        if not any(changes.values()):
+            self._end("uneven", refusal or "the remaining clients must not move, or would overload another slice")
+            return
+        self._reconnects = sum(one.reconnects for one in self._chosen.values())
+        for request, result in self._requests.items():
+            if request.plan and result is None:
+                self._requests[request] = self._document("planned")
+        if not self._is_running:
+            self._restart()
+            return
+        if self._was_undone():
+            self._fail("the moves had no effect; a load balancer may send each client back to the same machine")
+            return
+        self._rounds += 1
+        self._expected = {slot: (self._measured[slot].sessions, change) for slot, change in changes.items() if change}
+        self._shed()
+
+    def _drop_refused(self) -> str:
+        """Cancel the moves to each taker whose budgets have no space for the next batches. Return a reason, or ""."""
+        reason = ""
+        for taker in self._slots:
+            fractions = {  # less than 1, which stands for a giver that leaves
+                slot: min(one.waiting[taker], BATCH_MAX) / (self._measured[slot].sessions + 1)
+                for slot, one in self._chosen.items()
+                if taker in one.waiting
+            }
+            if refusal := self._budgets.refusal(fractions, [taker], skip=[RULES], fill=NEAR_PERCENT / 100):
+                reason = refusal
+                for slot in fractions:
+                    del self._chosen[slot].waiting[taker]
+        return reason
+
+    def _shed(self) -> None:
+        self._drop_refused()
+        pace = self._settings.clients_per_s
+        givers = {slot: one.waiting for slot, one in self._chosen.items() if one.waiting}
+        if not givers:
+            self._chosen = {}
+            self._after(RECONNECT_MS if self._reconnects else 0, self._begin_interval)
+            return
+        self._after(0, self._shed)
+        for giver, waiting in givers.items():
+            taker = max(waiting, key=waiting.__getitem__)
+            count = min(waiting[taker], BATCH_MAX, max(pace // len(givers), 1))
+            join = self._shared.records[Peer(CONNECTION_POINT, taker)].join
+            self._ask(giver, ShedClients(self._number, taker, "" if join is None else join.client_address, count))
+            self._due_ms += 1000 * count // pace
+
+    def _fail(self, reason: str) -> None:
+        now_ms = self._shared.now_ms
+        if now_ms - self._resume_ms > 1000 * PAUSES_S[-1]:
+            self._failures = 0
+        pause_s = PAUSES_S[min(self._failures, len(PAUSES_S) - 1)]
+        self._failures, self._resume_ms = self._failures + 1, now_ms + 1000 * pause_s
+        self._shared.out.append(Log(f"rebalancing pauses for {pause_s} s: {reason}"))
+        self._expected = {}
+        self._end("uneven", reason)
+
+    def _end(self, state: str, reason: str = "") -> None:
+        expected = self._expected  # kept, because the clients may return only after the load has looked even
+        self._restart()
+        result = self._document(state, reason)
+        self._requests = {request: known or result for request, known in self._requests.items()}
+        if self._moved:
+            self._shared.out.append(Log(f"rebalancing moved {plural(self._moved, 'client')}; the load is {state}"))
+        self._is_running, self._expected, self._rounds, self._moved = False, expected, 0, 0
+
+    def _document(self, state: str, reason: str = "") -> dict[str, Any]:
+        total = sum(one.load for one in self._measured.values()) or 1
+        return {
+            "state": state,
+            "reason": reason,
+            "moved": self._moved,
+            "reconnects": self._reconnects if self._chosen else 0,
+            "moves": [
+                {"from": giver, "to": taker, "clients": count}
+                for giver, chosen in sorted(self._chosen.items())
+                for taker, count in chosen.waiting.items()
+            ],
+            "connection_points": [
+                {"slot": slot, "clients": one.sessions, "load_share": round(one.load / total, 3)}
+                for slot, one in sorted(self._measured.items())
+            ],
+        }

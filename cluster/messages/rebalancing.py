@@ -1,0 +1,70 @@
+"""The requests with which the coordinator evens out the connection points' load. A reply echoes the request's `number`.
+
+Loads are estimates in microseconds of CPU time per second. See `coordinator/rebalancing.py`.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from cluster.messages.base import Message
+
+
+class MeasureLoad(Message, frozen=True, array_like=True, tag=190, gc=False):
+    """Coordinator to connection point: report your clients' load since the previous such request."""
+
+    number: int
+
+
+class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
+    """The reply to MeasureLoad."""
+
+    number: int
+    sessions: int
+    load: float
+    hottest: float
+    """The load of the busiest session."""
+    noise: float
+    """The standard deviation of `load` if messages arrive at random times."""
+
+
+class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The load that one connection point should give to another."""
+
+    taker: int
+    load: float
+    single: float
+    """The largest load of one session that may move instead, if there are too few smaller ones."""
+
+
+class ChooseClients(Message, frozen=True, array_like=True, tag=192, gc=False):
+    """Coordinator to connection point: choose sessions for these shares by the last measurement, but move none yet."""
+
+    number: int
+    shares: list[Share]
+    without_rules: list[int]
+    """The takers that may lack the space for rule state."""
+
+
+class ShedClients(Message, frozen=True, array_like=True, tag=193, gc=False):
+    """Coordinator to connection point: move up to `count` of the sessions that you chose for this taker."""
+
+    number: int
+    taker: int
+    address: str
+    count: int
+
+
+class ClientsChosen(Message, frozen=True, array_like=True, tag=194, gc=False):
+    """The reply to ChooseClients, and to ShedClients once the batch has ended."""
+
+    number: int
+    waiting: dict[int, int]
+    """The number of chosen sessions that have yet to move, by taker."""
+    reconnects: int = 0
+    """After ChooseClients, how many of their clients will have to reconnect."""
+    moved: int = 0
+    """After ShedClients, how many sessions have left."""
+
+
+RebalancingMessage = MeasureLoad | LoadMeasured | ChooseClients | ShedClients | ClientsChosen
