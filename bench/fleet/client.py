@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import ssl
+import time
 from collections import deque
 
 from bench.devices.clients import (
@@ -26,6 +28,7 @@ PINGREQ, DISCONNECT, RETAIN = 0xC0, 0xE0, 0x01
 FAILURE = 0x80
 """The lowest reason code of a refusal."""
 SESSION_EXPIRY = b"\x11" + (86_400).to_bytes(4)
+LOOPBACK = "127.0.0.1"
 KEEP_ALIVE_S = 60
 IN_FLIGHT = 10
 """The most unacknowledged publications, which is below the Receive Maximum of common brokers."""
@@ -59,6 +62,8 @@ class MixedClient(FleetDevice):
         self.task: asyncio.Task[None] | None = None
         """Keeps the client connected. None while it is stopped."""
         self.last_error = "none"
+        self.host = LOOPBACK
+        self.tls: ssl.SSLContext | None = None
         self._ledger, self._account, self._credentials = ledger, ledger.accounts[profile.name], credentials
         self._jitter = random.Random(profile.name).random
         self._outbox: deque[tuple[str, Message]] = deque()
@@ -75,7 +80,13 @@ class MixedClient(FleetDevice):
     def backlog(self) -> int:
         return len(self._outbox) + len(self._in_flight)
 
+    async def connect(self, port: int, source: str | None = None) -> None:
+        loop, local = asyncio.get_running_loop(), (source, 0) if source and self.host == LOOPBACK else None
+        self.transport, _ = await loop.create_connection(lambda: self, self.host, port, local_addr=local, ssl=self.tls)
+        await self.request(self.login())
+
     def start(self, port: int) -> None:
+        self._is_leaving = False
         self.task = self.task or asyncio.create_task(self.stay_connected(port))
 
     def stop(self, *, is_cut: bool) -> None:
@@ -90,13 +101,17 @@ class MixedClient(FleetDevice):
         elif self.transport is not None:
             self.transport.abort()
 
+    async def wait_closed(self) -> None:
+        """Wait until the broker has closed after DISCONNECT. An earlier login would trigger the will."""
+        while self.transport is not None and not self.transport.is_closing():
+            await asyncio.sleep(0.01)
+
     async def delete_session(self, port: int) -> None:
         """After `stop`, delete a persistent session by a clean login, if the broker is reachable."""
-        while self.transport is not None and not self.transport.is_closing():
-            await asyncio.sleep(0.01)  # the broker closes after DISCONNECT; an earlier login would trigger the will
+        await self.wait_closed()
         if self.profile.persistent and self._account.connection:
             with contextlib.suppress(OSError):
-                reader, writer = await asyncio.open_connection("127.0.0.1", port)
+                reader, writer = await asyncio.open_connection(self.host, port, ssl=self.tls)
                 with contextlib.closing(writer):
                     writer.write(self._connect_packet(False, None))
                     await reader.read(1)
@@ -173,6 +188,7 @@ class MixedClient(FleetDevice):
             self._receive(first, body)
         elif first == PUBACK and (entry := self._in_flight.pop(body[:2], None)):
             entry.reply = "refused" if len(body) > 2 and body[2] >= FAILURE else "acknowledged"
+            self._record_latency("puback", entry)
             self.send([])
         elif first == CONNACK and body[1] == 0:
             self._ledger.accepted(self.name, bool(body[0]))
@@ -196,10 +212,15 @@ class MixedClient(FleetDevice):
         if first & RETAIN and not self.profile.devices:
             return  # the state from before an application's subscription, which may be from an earlier run
         payload = self._after_properties(body, at)
-        self._ledger.received(self.name, topic, payload, dup=bool(first & DUPLICATE))
+        self._record_latency("delivery", self._ledger.received(self.name, topic, payload, dup=bool(first & DUPLICATE)))
         for device in self.profile.devices:
             if topic == device.COMMANDS.format(device.name):
                 self.send(device.respond(payload))
+
+    def _record_latency(self, event: str, entry: Entry | None) -> None:
+        if entry is not None and entry.message.taken_s is not None:
+            now_s = time.time()
+            self._ledger.latencies[event].append((now_s, now_s - entry.message.taken_s))
 
     def _go_online(self) -> None:
         self._ledger.online(self.name)

@@ -98,6 +98,8 @@ class FleetLedger:
         self.entries: list[Entry] = []
         """All publications in the order of sending, each with its ground truth."""
         self.accounts: dict[str, Account] = {}
+        self.latencies: dict[str, list[tuple[float, float]]] = {"puback": [], "delivery": []}
+        """For readings, the Unix time of each such event and the seconds since the reading was taken."""
         self._equal: dict[MessageKey, list[Entry]] = {}
         self._arrivals: dict[MessageKey, list[Arrival]] = {}
         self._last_sent: dict[tuple[str, str], Entry] = {}
@@ -137,11 +139,14 @@ class FleetLedger:
         self._last_sent[key[:2]] = entry
         return entry
 
-    def received(self, receiver: str, topic: str, payload: bytes, *, dup: bool = False) -> None:
+    def received(self, receiver: str, topic: str, payload: bytes, *, dup: bool = False) -> Entry | None:
+        """Record an arrival. Return its entry if this is the first arrival, and no other message is equal."""
         self._position += 1
+        key = MessageKey(receiver, topic, payload)
         arrival = Arrival(self._position, self.accounts[receiver].connection, dup)
-        self._arrivals.setdefault(MessageKey(receiver, topic, payload), []).append(arrival)
+        self._arrivals.setdefault(key, []).append(arrival)
         self._last_received[receiver, topic] = payload
+        return self._equal[key][0] if len(self._equal.get(key, ())) == len(self._arrivals[key]) == 1 else None
 
     def verdict(self) -> Verdict:
         """Evaluate everything so far, in linear time. An owed message that is still in flight counts as lost."""

@@ -14,11 +14,12 @@ import json
 import math
 import random
 import resource
+import ssl
 import sys
 import time
 
 from bench.common.process import run
-from bench.fleet.client import MixedClient
+from bench.fleet.client import LOOPBACK, MixedClient
 from bench.fleet.ledger import FleetLedger, Verdict
 from bench.fleet.load import BACKOFF_MAX_S
 from bench.fleet.traffic import COMMAND, Profile, profiles
@@ -39,6 +40,8 @@ class MixedFleet:
             attribute can be changed during a run.
         backoff_max_s: The longest wait between two attempts to connect.
         credentials: The user name and password of all clients.
+        tls: The context for TLS, or None for plain TCP.
+        login_gap_s: The time between the first logins of two clients.
     """
 
     def __init__(
@@ -51,6 +54,9 @@ class MixedFleet:
         timeout_s: float = 60.0,
         backoff_max_s: float = BACKOFF_MAX_S,
         credentials: tuple[str, str] | None = None,
+        host: str = LOOPBACK,
+        tls: ssl.SSLContext | None = None,
+        login_gap_s: float = 0.0,
     ) -> None:
         self.rate, self.timeout_s, self.ledger = rate, timeout_s, FleetLedger()
         self.applications: dict[str, MixedClient] = {}
@@ -65,11 +71,11 @@ class MixedFleet:
             self.clients += [MixedClient(profile, self.ledger, name, credentials) for profile in group]
         self._devices = {one.name: (client, one) for client in self.clients for one in client.profile.devices}
         self.names = list(self._devices)
-        """The names of the devices."""
+        """The names of the devices, in the order in which they report."""
         self._all = [*self.applications.values(), *self.clients]
         for client in self._all:
-            client.backoff_max_s = backoff_max_s
-        self._port, self._random = port, random.Random(seed)
+            client.backoff_max_s, client.host, client.tls = backoff_max_s, host, tls
+        self._port, self._random, self._login_gap_s = port, random.Random(seed), login_gap_s
 
     async def __aenter__(self) -> MixedFleet:
         deadline_s = time.monotonic() + self.timeout_s
@@ -78,9 +84,11 @@ class MixedFleet:
             for group in (list(self.applications.values()), self.clients):
                 for client in group:
                     client.start(self._port)
+                    if self._login_gap_s:
+                        await asyncio.sleep(self._login_gap_s)
                 while late := next((one for one in group if not one.is_online), None):
                     if time.monotonic() > deadline_s:
-                        raise ConnectionError(f"no login at 127.0.0.1:{self._port}: {_describe(late)}")
+                        raise ConnectionError(f"no login at {late.host}:{self._port}: {_describe(late)}")
                     await asyncio.sleep(0.01)
             on_failure.pop_all()
         return self
@@ -145,6 +153,23 @@ class MixedFleet:
             if client.task is not None:
                 client.stop(is_cut=True)
                 client.start(self._port)
+
+    async def reconnect_cleanly(self, seconds: float) -> None:
+        """Let each device and bridge with power send DISCONNECT and log in again, spread evenly over `seconds`.
+
+        Raises TimeoutError if one has not disconnected `timeout_s` after its turn.
+        """
+
+        async def reconnect(number: int, client: MixedClient) -> None:
+            await asyncio.sleep(seconds * number / len(self.clients))
+            async with asyncio.timeout(self.timeout_s):
+                while not client.is_online:
+                    await asyncio.sleep(0.01)
+                client.stop(is_cut=False)
+                await client.wait_closed()
+            client.start(self._port)
+
+        await asyncio.gather(*(reconnect(number, one) for number, one in enumerate(self.clients) if one.task))
 
     async def settle(self) -> Verdict:
         """Return the verdict once all clients with power are online and nothing is owed, or after `timeout_s`.
