@@ -7,6 +7,7 @@
     tenfold   a step from a tenth of `--peak` to `--peak` and back
     fourfold  a ramp from a quarter of `--peak` to `--peak` and back. Slices are slowed to `--share` of a core, so
               scaling out adds capacity even on a small machine. `--peak` must exceed one matcher's capacity.
+    devices   MQTT devices on one address, under the unchanged policy. `--pattern devices --help` lists its options.
 
 `--config` supplies the initial sizes and the default policy; ports and the data directory are overridden.
 
@@ -57,7 +58,7 @@ They are chosen so that one matcher is enough only for the pattern's lowest rate
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="bench.autoscale", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--pattern", choices=tuple(POLICIES), default="cupus")
+    parser.add_argument("--pattern", choices=(*POLICIES, "devices"), default="cupus")
     parser.add_argument(
         "--config", type=Path, metavar="FILE", help="cluster configuration (default: one slice per layer)"
     )
@@ -91,8 +92,15 @@ def _policies(options: argparse.Namespace) -> list[Path]:
 
 
 def main(arguments: list[str] | None = None) -> int:
+    selector = argparse.ArgumentParser(prog="bench.autoscale", add_help=False)
+    selector.add_argument("--pattern")
+    selected, others = selector.parse_known_args(arguments)
+    if selected.pattern == "devices":
+        from bench.autoscale.devices import command
+
+        return command.main(others)
     parser = _parser()
-    if parser.parse_args(arguments).pattern == "fourfold":
+    if selected.pattern == "fourfold":
         parser.set_defaults(**FOURFOLD)
     options = parser.parse_args(arguments)
     if not 0 < options.share <= 1:

@@ -13,7 +13,7 @@ from bench.common.servers import LOOPBACK
 
 
 @contextlib.asynccontextmanager
-async def webhook_receiver(record: Callable[[dict[str, Any]], None]) -> AsyncIterator[str]:
+async def webhook_receiver(record: Callable[[dict[str, Any]], None], host: str = LOOPBACK) -> AsyncIterator[str]:
     """Pass the JSON body of each request to `record`, and yield the receiver's URL."""
 
     async def handle(request: web.BaseRequest) -> web.Response:
@@ -23,7 +23,7 @@ async def webhook_receiver(record: Callable[[dict[str, Any]], None]) -> AsyncIte
     runner = web.ServerRunner(web.Server(handle, access_log=None))
     await runner.setup()
     try:
-        await web.TCPSite(runner, LOOPBACK, 0, backlog=1024).start()
-        yield f"http://{LOOPBACK}:{runner.addresses[0][1]}/"
+        await web.TCPSite(runner, host, 0, backlog=1024).start()
+        yield f"http://{host}:{runner.addresses[0][1]}/"
     finally:
         await runner.cleanup()

@@ -42,6 +42,11 @@ def isolate(module: str, arguments: Sequence[str]) -> None:
     )
 
 
+def add_public_address() -> None:
+    """Create PUBLIC_ADDRESS for clients that stay in the bridge's network."""
+    _ip(f"address add {PUBLIC_ADDRESS}/32 dev lo")
+
+
 def enter_client_network() -> None:
     """Move the calling thread, and the threads that it starts, to a network that reaches only PUBLIC_ADDRESS."""
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):

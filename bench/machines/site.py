@@ -20,7 +20,7 @@ import yaml
 
 from actors.admin_client import read_status
 from actors.monitoring.machine_loss import loss_risks
-from bench.common.brokers import THIS_CHECKOUT
+from bench.common.brokers import THIS_CHECKOUT, inside
 from bench.common.servers import START_S, PostgresServer, S3Server, find_program, redis_server, s3_server, serving
 from bench.machines.clients import SDK_PORT, USER
 from bench.machines.hosts import BRIDGE_ADDRESS, PUBLIC_ADDRESS, Host
@@ -71,8 +71,8 @@ class Site:
 
 
 @contextlib.contextmanager
-def install(work: Path, *, has_standby: bool = False) -> Iterator[Site]:
-    """Start the servers and the hosts. The cluster itself is not started yet."""
+def install(work: Path, *, has_standby: bool = False, boots: bool = True) -> Iterator[Site]:
+    """Start the servers and, with `boots`, the hosts. The cluster itself is not started yet."""
     settings: dict[str, Any] = {"synchronous_standby_names": "*"} if has_standby else {}
     with contextlib.ExitStack() as stack:
         enter = stack.enter_context
@@ -84,7 +84,7 @@ def install(work: Path, *, has_standby: bool = False) -> Iterator[Site]:
         nodes = [Host(f"node{number}", 10 + number, work, environment) for number in (1, 2, 3)]
         site = Site(head, nodes, work / "image", postgres, standby, s3, redis)
         _make_image(site)
-        for host in (head, *nodes):
+        for host in (head, *nodes) if boots else ():
             site.boot(host)
         (work / "haproxy.cfg").write_text(_balancer_configuration(nodes))
         with serving([find_program("haproxy"), "-db", "-f", work / "haproxy.cfg"], (PUBLIC_ADDRESS, SDK_PORT)):
@@ -94,12 +94,16 @@ def install(work: Path, *, has_standby: bool = False) -> Iterator[Site]:
 def start_cluster(site: Site) -> None:
     first = site.nodes[0]
     site.password = site.kittiwake(first, "user", "add", USER, "--role", "operator").strip()
+    wait_for_ray(site.nodes)
+    site.kittiwake(first, "up", "--detach")
+
+
+def wait_for_ray(nodes: list[Host]) -> None:
     deadline = time.monotonic() + START_S
-    while _count_ray_nodes(first) <= len(site.nodes):
+    while _count_ray_nodes(nodes[0]) <= len(nodes):
         if time.monotonic() > deadline:
             raise TimeoutError("not all machines have joined the Ray cluster")
         time.sleep(1)
-    site.kittiwake(first, "up", "--detach")
 
 
 def _count_ray_nodes(host: Host) -> int:
@@ -112,7 +116,7 @@ def _count_ray_nodes(host: Host) -> int:
 def _environment() -> dict[str, str]:
     settings = re.findall(r"^(\w+)=(\S+)", (CONFIGS / "ray.env").read_text(), re.MULTILINE)
     programs = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
-    return dict(settings) | {"PATH": programs, "PYTHONPATH": str(THIS_CHECKOUT)}
+    return dict(settings) | {"PATH": programs, "PYTHONPATH": inside(THIS_CHECKOUT)["env"]["PYTHONPATH"]}
 
 
 def _make_image(site: Site) -> None:
@@ -139,4 +143,4 @@ def _balancer_configuration(nodes: list[Host]) -> str:
     text = (CONFIGS / "haproxy.cfg").read_text().replace("bind :", f"bind {PUBLIC_ADDRESS}:")
     for example, node in zip(("10.0.0.11", "10.0.0.12", "10.0.0.13"), nodes, strict=True):
         text = text.replace(example, node.address)
-    return text.replace("maxconn 100000", "maxconn 400")
+    return text.replace("maxconn 100000", "maxconn 2000")

@@ -1,0 +1,120 @@
+"""Raise the load of MQTT devices on one address to three times what one connection point carries, and lower it again.
+
+    uv run python -m bench.autoscale --pattern devices --plot devices.png
+    sudo .venv/bin/python -m bench.autoscale --pattern devices --machines
+
+docs/benchmarks-scaling.md describes the method. The exit status is 1 if a goal is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from bench.autoscale.devices import report
+from bench.autoscale.devices.deployments import one_machine, settings, three_machines
+from bench.autoscale.devices.trial import PEAK, Trial, measure_capacity
+from bench.common.brokers import KITTIWAKE, THIS_CHECKOUT, inside
+from bench.common.environment import environment
+from bench.common.process import run
+from bench.common.servers import LOOPBACK
+from bench.common.webhooks import webhook_receiver
+from bench.machines.hosts import BRIDGE_ADDRESS, isolate
+from cluster.messages import CONNECTION_POINT
+
+
+def _options(arguments: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser("bench.autoscale --pattern devices", description=__doc__.partition("\n")[0])
+    add = parser.add_argument
+    add("--tls", action="store_true", help="the devices use TLS")
+    add("--machines", action="store_true", help="two test hosts behind HAProxy, and a third for a while; needs root")
+    add("--devices", type=int, default=420)
+    add("--message-ms", type=float, default=2.5, help="a connection point's pause per publication and notification")
+    add("--capacity", type=float, help="messages per second of one connection point (default: measure it)")
+    add("--rise", type=float, default=30.0, help="seconds in which the load rises")
+    add("--after", type=float, default=600.0, help="seconds for the policy to scale in, before the benchmark does")
+    add("--timeout", type=float, default=120.0, help="seconds that any other phase may wait for its goal")
+    add("--policy", type=Path, default=THIS_CHECKOUT / "configs/autoscaler.yaml", metavar="FILE")
+    add("--seed", type=int, default=1)
+    add("--logs", type=Path, help="a new folder with a short path, for logs and results (default: a temporary one)")
+    add("--plot", type=Path, metavar="FILE.png", help="default: plot.png among the logs")
+    add("--json", action="store_true", help="one JSON object on stdout")
+    options = parser.parse_args(arguments)
+    if options.devices < 1 or (options.capacity is not None and not options.capacity > 0):
+        parser.error("--devices and --capacity must be positive")
+    if options.machines and os.geteuid():
+        parser.error("--machines needs root")
+    options.logs = (options.logs or Path(tempfile.mkdtemp(prefix="kw-"))).resolve()
+    if any((options.logs / name).exists() for name in (("run",) if options.capacity else ("run", "capacity"))):
+        parser.error(f"{options.logs} holds an earlier run")
+    return options
+
+
+async def _capacity(options: argparse.Namespace) -> float:
+    """Use a cluster of its own, so that the autoscaler learns nothing from the saturation."""
+    async with (
+        webhook_receiver(lambda _: None) as url,
+        one_machine(options.logs / "capacity", settings(url, None), options.tls) as cluster,
+    ):
+        return round(await measure_capacity(cluster, options), 1)
+
+
+async def _trial(options: argparse.Namespace) -> Trial:
+    deploy, host = (three_machines, BRIDGE_ADDRESS) if options.machines else (one_machine, LOOPBACK)
+    posts: list[dict[str, Any]] = []
+    async with (
+        webhook_receiver(posts.append, host) as url,
+        deploy(options.logs / "run", settings(url, options.policy), options.tls) as cluster,
+    ):
+        print("the cluster serves; the devices log in", file=sys.stderr)
+        trial = Trial(cluster, options, posts)
+        await trial.run()
+    return trial
+
+
+def _plan_ratio(options: argparse.Namespace, subscriptions: int) -> float | None:
+    """Return what one connection point carries in the plan for the peak, relative to the measurement."""
+    recording = max(options.logs.rglob("signals-*.parquet"), key=lambda path: path.stat().st_size, default=None)
+    if recording is None:
+        return None
+    load = [f"--rate={PEAK * options.capacity}", f"--subscriptions={subscriptions}", "--notifications=1"]
+    command = [*KITTIWAKE, "autoscaler", "plan", "--json", f"--on={recording.parent}", *load]
+    (options.logs / "plan.json").write_bytes(output := subprocess.check_output(command, **inside(THIS_CHECKOUT)))
+    plan = json.loads(output)
+    slices = plan["layers"][CONNECTION_POINT]["slices"]
+    return plan["capacity_per_s"] / slices / options.capacity if slices else None
+
+
+def main(arguments: list[str]) -> int:
+    options = _options(arguments)
+    options.logs.mkdir(parents=True, exist_ok=True)
+    os.environ["PYTHONPATH"] = inside(Path(__file__).with_name("throttle"))["env"]["PYTHONPATH"]
+    os.environ["BENCH_MESSAGE_MS"] = str(options.message_ms)
+    gc.disable()  # a collection of the growing ledger would count as the broker's latency
+    options.capacity = options.capacity or run(_capacity(options))
+    if options.machines:
+        known = ["--pattern=devices", f"--capacity={options.capacity}", f"--logs={options.logs}"]
+        isolate("bench.autoscale", [*arguments, *known])
+    print(f"one connection point carries {options.capacity} messages/s; logs in {options.logs}", file=sys.stderr)
+
+    trial = run(_trial(options))
+    results = trial.results | {"plan_ratio": _plan_ratio(options, trial.results["subscriptions"])}
+    if not (options.tls or options.machines):
+        results["plain_reconnects"] = results["forced_reconnects"]
+    missed = report.missed_goals(results)
+    described = {"missed_goals": missed, "options": vars(options), "environment": environment()}
+    document = msgspec.json.encode(results | described, enc_hook=str).decode()
+    print(document if options.json else report.text(results))
+    (options.logs / "results.json").write_text(document)
+    (options.logs / "timeline.json").write_bytes(msgspec.json.encode(trial.timeline))
+    report.draw(trial.timeline, options.capacity, options.plot or options.logs / "plot.png")
+    return int(bool(missed))
