@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 from typing import Any, Protocol
 
+from actors.listener.socket_passing import PassedSocket
 from actors.pausable import Pausable
 from cluster.wire.codec import ALPN, encode_frame
 from cluster.wire.frames import Bye
@@ -39,6 +42,9 @@ class SocketOwner(Protocol):
     def received(self, client: ClientSocket, data: bytes) -> None:
         """Process bytes read from the client."""
 
+    def passable(self, client: ClientSocket) -> None:
+        """Report a connection that has no WebSocket."""
+
     def full(self, client: ClientSocket, full: bool) -> None:
         """Report that the client's write buffer became full, or has drained."""
 
@@ -60,6 +66,8 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """Whether the client came through a port that only this connection point listens on."""
     proxied = ProxyHeader(0)
     """The addresses that a trusted load balancer has reported for this connection, if any."""
+    passed: PassedSocket | None = None
+    """What has come with the socket from another connection point, until the state machine has it."""
     ALPN: tuple[str | None, ...] = (None, ALPN)
     """The ALPN protocols accepted in a TLS handshake. None accepts clients without ALPN."""
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))
@@ -93,6 +101,36 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def _certificate(self) -> dict[str, Any]:
         tls = None if self._transport is None else self._transport.get_extra_info("ssl_object")
         return (tls and tls.getpeercert()) or {}
+
+    @property
+    def port(self) -> tuple[str, str]:
+        return self.PROTOCOL, self.listener
+
+    @property
+    def has_tls(self) -> bool:
+        return self._transport is not None and self._transport.get_extra_info("ssl_object") is not None
+
+    @property
+    def has_unwritten(self) -> bool:
+        transport = self._transport
+        return transport is not None and not transport.is_closing() and transport.get_write_buffer_size() > 0
+
+    def detach(self) -> socket.socket:
+        """Take the socket from the event loop. Raises OSError.
+
+        If the connection is lost or has unwritten bytes, return a socket whose peer has left. Its taker then handles
+        the client's last packets and its will.
+        """
+        transport = self._transport
+        assert transport is not None, "not connected"
+        try:
+            if not transport.is_closing() and not self.has_unwritten:
+                return socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+            ended, peer = socket.socketpair()
+            peer.close()
+            return ended
+        finally:
+            transport.abort()
 
     def pollable_descriptor(self) -> int | None:
         """Return the socket's file descriptor if it can be polled and read directly, otherwise None.

@@ -20,14 +20,26 @@ from actors.listener.certificate_files import CertificateFiles
 from actors.listener.client_socket import READ_BYTES, ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.handshakes import Handshakes
+from actors.listener.moving_sockets import MovingSockets
 from actors.listener.mqtt_socket import MqttSocket, WebRules
 from actors.listener.proxies import Proxies
 from actors.listener.readiness import READY, Readiness
 from actors.listener.shared_acceptor import SharedAcceptor
 from actors.listener.siblings import Siblings
+from actors.listener.socket_passing import PassedSocket
 from actors.listener.tls_socket import TlsSocket
 from cluster.config import ClientPort
-from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientFree, ClientFull, Event, HandshakeFailed
+from cluster.messages import (
+    ClientBytes,
+    ClientClosed,
+    ClientConnected,
+    ClientFree,
+    ClientFull,
+    ClientPassable,
+    Event,
+    HandshakeFailed,
+    PassClient,
+)
 
 CLOSED_A_TURN = 4
 CLOSED_REST_S = 0.004
@@ -68,7 +80,7 @@ class Clients:
         self.sockets: dict[int, ClientSocket] = {}
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self._out: dict[int, list[bytes]] = {}
-        self._closed: deque[int] = deque()
+        self._closed: deque[ClientSocket] = deque()
         """Closed connections not yet reported to the state machine."""
         self._is_reporting_closed = False
         self._next_number = 1
@@ -76,6 +88,9 @@ class Clients:
         self._siblings: Siblings | None = None
         """The connection points that share the ports; None if each has its own."""
         self._readiness: Readiness | None = None
+        self.moving: MovingSockets | None = None
+        self._ports: dict[tuple[str, str], tuple[Callable[[], ClientSocket], Handshakes | None]] = {}
+        """How to serve a socket, by `ClientSocket.port`."""
         self._queues_early = True
         """Whether MQTT clients may queue before `open`. A load balancer would take that for readiness."""
 
@@ -93,6 +108,11 @@ class Clients:
             if settings.ready_port is not None:
                 self._readiness = Readiness(self._siblings, self._proxies)
                 await self._readiness.listen(settings.host, settings.ready_port)
+
+    def allow_moves(self, slot: int, incarnation: int) -> None:
+        """Exchange sockets with the connection points that share the ports. Bind them first. Raises OSError."""
+        if self._siblings is not None:
+            self.moving = MovingSockets(self._siblings, slot, incarnation, self.gathering, self._attach)
 
     async def bind(self, address: tuple[str, int] | None = None, *, is_own: bool = False) -> tuple[str, int]:
         """Bind a port for SDK clients and return its address. Raises OSError.
@@ -138,30 +158,33 @@ class Clients:
         self, make: Callable[[], ClientSocket], handshakes: Handshakes | None, is_own: bool, name: str = ""
     ) -> Acceptor:
         siblings = None if is_own else self._siblings
-        attach = partial(self._attach, make, handshakes, is_pinned=siblings is None)
+        self._ports[port := make().port] = make, handshakes
+        attach = partial(self._accepted, port, is_pinned=siblings is None)
         acceptor = Acceptor(make, connect=attach) if siblings is None else SharedAcceptor(attach, siblings, name)
         self._acceptors.append(acceptor)
         return acceptor
 
-    async def _attach(
-        self,
-        make: Callable[[], ClientSocket],
-        handshakes: Handshakes | None,
-        accepted: socket.socket,
-        *,
-        is_pinned: bool,
-    ) -> None:
+    async def _accepted(self, port: tuple[str, str], accepted: socket.socket, *, is_pinned: bool) -> None:
         """Read the PROXY header of an accepted connection, if it has one, and hand the socket to the event loop."""
         with contextlib.ExitStack() as cleanup:
             cleanup.enter_context(accepted)
             header = await self._proxies.header_of(accepted)
             if header is None or not self._acceptors:
                 return
+            passed = PassedSocket(port, header, is_pinned)
+            if self.moving is not None and await self.moving.diverts(accepted, passed):
+                return
             cleanup.pop_all()
+        await self._attach(accepted, passed)
+
+    async def _attach(self, accepted: socket.socket, passed: PassedSocket) -> None:
+        make, handshakes = self._ports[passed.port]
         client = make()
-        client.is_pinned = is_pinned
-        if header.source:
-            client.proxied = header
+        client.is_pinned = passed.is_pinned
+        if passed.proxied.source:
+            client.proxied = passed.proxied
+        if passed.state or passed.unread:
+            client.passed = passed
         protocol = client if handshakes is None else TlsSocket(handshakes, client)
         await self._loop.connect_accepted_socket(lambda: protocol, accepted)
 
@@ -169,6 +192,8 @@ class Clients:
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
             acceptor.open()
+        if self.moving is not None:
+            self.moving.is_serving.set()
         if self._readiness is not None:
             self._readiness.set_state(READY)
 
@@ -189,6 +214,8 @@ class Clients:
         """Close the ports, and close each connection once its write buffer is flushed."""
         if self._readiness is not None:
             self._readiness.close()
+        if self.moving is not None:
+            self.moving.close()
         while self._acceptors:
             self._acceptors.pop().close()
         for handshakes in self._all_handshakes:
@@ -225,6 +252,16 @@ class Clients:
             self.gathering.release(connection)
             client.close()
 
+    def pass_on(self, order: PassClient) -> None:
+        """Flush a client's buffered bytes, and pass its socket to another connection point."""
+        assert self.moving is not None, "no socket was reported as passable"
+        number = order.connection
+        client = self.sockets.get(number) or next((one for one in self._closed if one.number == number), None)
+        if client is not None:
+            client.write(self._out.pop(number, []))
+            self.pause(number)
+            self.moving.pass_on(client, order)
+
     def pause(self, connection: int) -> None:
         if connection in self.sockets:
             self.gathering.release(connection)
@@ -241,15 +278,25 @@ class Clients:
         """Assign a number to a new connection and report it to the state machine."""
         self.gathering.pass_on_ended()
         if self._closed:
-            self._dispatch(ClientClosed(self._closed.popleft()))
+            self._dispatch(ClientClosed(self._closed.popleft().number))
         client.number = self._next_number
         self._next_number += 1
         if not client.number % COLLECT_EVERY:
             gc.collect(1)
         self.sockets[client.number] = client
-        self._dispatch(
-            ClientConnected(client.number, client.address, client.certificate_name, client.PROTOCOL, client.listener)
-        )
+        passed = client.passed
+        origin = client.address, client.certificate_name, *client.port, client.is_pinned
+        self._dispatch(ClientConnected(client.number, *origin, b"" if passed is None else passed.state))
+        if not client.PROTOCOL and not (passed and passed.has_returned):  # an MQTT socket waits for its first byte
+            self.passable(client)
+        if passed is not None:
+            client.passed = None
+            if passed.unread:
+                self.received(client, passed.unread)
+
+    def passable(self, client: ClientSocket) -> None:
+        if self.moving is not None and not client.has_tls:
+            self._dispatch(ClientPassable(client.number))
 
     def handshake_failed(self, address: str, reason: str) -> None:
         self._dispatch(HandshakeFailed(address, reason))
@@ -270,11 +317,11 @@ class Clients:
         if not self._is_reporting_closed:
             self._is_reporting_closed = True
             self._loop.call_soon(self._report_closed)
-        self._closed.append(client.number)
+        self._closed.append(client)
 
     def _report_closed(self) -> None:
         for _ in range(min(CLOSED_A_TURN, len(self._closed))):
-            self._dispatch(ClientClosed(self._closed.popleft()))
+            self._dispatch(ClientClosed(self._closed.popleft().number))
         self._is_reporting_closed = bool(self._closed)
         if self._closed:
             self._loop.call_later(CLOSED_REST_S, self._report_closed)

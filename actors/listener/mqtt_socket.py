@@ -43,6 +43,10 @@ class MqttSocket(ClientSocket):
         self._is_paused = False
         self._turn = Turn()
 
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._has_begun = self.passed is not None and bool(self.passed.state)
+        super().connection_made(transport)
+
     def pause(self) -> None:
         self._is_paused = True
         super().pause()
@@ -79,6 +83,8 @@ class MqttSocket(ClientSocket):
             elif begins_header(self._owner.read_buffer[:nbytes]):
                 self._owner.handshake_failed(self.address, UNLISTED)
                 self.close()
+            else:
+                self._owner.passable(self)
         if self._linger is not None:
             return
         data = self._owner.read_buffer[:nbytes].tobytes()
@@ -95,7 +101,7 @@ class MqttSocket(ClientSocket):
     def pollable_descriptor(self) -> int | None:
         """Return the file descriptor of an open, unpaused connection without TLS or WebSocket. Otherwise None."""
         transport = self._transport
-        if transport is None or self._web or self._linger or transport.get_extra_info("ssl_object") is not None:
+        if transport is None or self._web or self._linger or self.has_tls:
             return None
         return transport.get_extra_info("socket").fileno() if transport.is_reading() else None
 

@@ -49,6 +49,14 @@ class Siblings:
         """Return whether any connection point of this cluster on this machine announces the fact. Raises OSError."""
         return self.number_of(fact) is not None
 
+    def names_of(self, fact: str) -> list[bytes]:
+        """Return the addresses of the sockets that announce the fact, highest number first. Raises OSError."""
+        found = re.findall(rf" @({self._prefix(fact)}(\d+)/\w+)".encode(), SOCKET_TABLE.read_bytes())
+        return [b"\0" + name for name, _ in sorted(found, key=lambda one: -int(one[1]))]
+
+    def sign(self, data: bytes) -> bytes:
+        return hmac.digest(self._secret, b"passed socket " + data, "sha256")
+
     def _prefix(self, fact: str) -> str:
         return f"kittiwake/{hmac.new(self._secret, f'sibling {fact}'.encode(), hashlib.sha256).hexdigest()[:32]}/"
 
@@ -73,7 +81,7 @@ async def port_lock(port: int) -> AsyncIterator[None]:
 def _bound(name: str) -> socket.socket:
     if not SOCKET_TABLE.exists():
         raise OSError(errno.ENOTSUP, "client_port.shared needs Linux")
-    marker = socket.socket(socket.AF_UNIX)
+    marker = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     try:
         marker.bind(f"\0{name}")
     except OSError:

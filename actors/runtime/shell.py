@@ -27,6 +27,7 @@ from typing import Protocol
 
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
+from actors.runtime.busy_time import busy_time
 from actors.runtime.filter_worker import FilterWorker
 from actors.runtime.garbage import collect_while_idle
 from actors.runtime.handover import Handover
@@ -53,6 +54,7 @@ from cluster.messages import (
     CutOutput,
     DiscardOutputMarks,
     Disconnect,
+    DivertClients,
     Drain,
     Drained,
     Event,
@@ -66,6 +68,7 @@ from cluster.messages import (
     Log,
     NameOutputClients,
     ParseFilter,
+    PassClient,
     PauseClient,
     Persist,
     ReadOutput,
@@ -170,6 +173,7 @@ class Shell:
         self.supervisor = supervisor
         self.session_writer = session_writer
         self.measures = measures
+        self._waits = None if measures is None else measures.waits
         self.companions: list[Closing] = []
         """Resources to close last when the shell stops."""
         self.output: OutputSink | None = None
@@ -375,6 +379,8 @@ class Shell:
         self._drain_ended_ns = perf_counter_ns()
         if self.measures is not None:
             self.measures.worked(self._drain_ended_ns - began_ns)
+        if self._waits is not None and self._waits.acknowledged:
+            self._waits.flushed(time.time_ns() // 1000)
 
     def _rest(self) -> None:
         """Pause background work between two of its steps, to leave CPU time for messages.
@@ -423,9 +429,16 @@ class Shell:
         match instruction:
             case Store():  # first, because it is the most frequent
                 assert self.session_writer is not None, "only connection points store sessions"
+                if self._waits is not None:
+                    self._waits.storing(instruction.number, time.time_ns() // 1000)
                 self.session_writer.write(instruction)
             case CloseClient(connection):
                 self.clients.end(connection)
+            case PassClient():
+                self.clients.pass_on(instruction)
+            case DivertClients(slot, count):
+                if self.clients.moving is not None:
+                    self.clients.moving.divert(slot, count)
             case PauseClient(connection):
                 self.clients.pause(connection)
             case ResumeClient(connection):
@@ -536,6 +549,9 @@ class Shell:
         self._ticked_ns = perf_counter_ns()
         now_ms = time.monotonic_ns() // 1_000_000
         if self.measures is not None and self.measures.due(now_ms):
+            busy_time().update(self.measures)
+            if self._waits is not None:
+                self._waits.sample(time.time_ns() // 1000, 1000 * self.measures.interval_ms)
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
         self.handle(Tick(now_ms), perf_counter_ns())
         return now_ms

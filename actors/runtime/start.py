@@ -255,6 +255,7 @@ async def start_role(
                 own = shared = await _bind_ports(shell.clients, config, 0, known, host, tls_of)
             if not shell.clients.is_shared or (peer.slot and not config.client_port.is_shared):
                 own = await _bind_ports(shell.clients, config, peer.slot, client_address, host, tls_of)
+            shell.clients.allow_moves(peer.slot, incarnation)
         if config.metrics.enabled:
             exporter = Exporter(config.metrics, lambda: _series(role, shell, config), host=host)
             shell.companions.append(exporter)
@@ -310,6 +311,7 @@ def _prepare_connection_point(machine: Machine, measures: Measures, config: Conf
 
     assert isinstance(machine, ConnectionPoint), "only connection points serve clients"
     measures.answered = machine.answered
+    measures.waits = machine.waits
     machine.limit_watch.memory_fill = lambda: usable_memory()[1]
     machine.reloading.fit = fit_to_open_files
     machine.parts.connections.possible = possible_connections(config.client_limits.connections)

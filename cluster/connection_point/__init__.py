@@ -24,7 +24,7 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     past/              subscriptions with `since`, which read the matched output before they go live
     rules/             the state of subscriptions with rules, and named conditions
     interest/          announced sources, and whether any subscription wants them
-    migration/         moves clients and their state to other connection points when this one leaves
+    migration/         moves clients and their state to other connection points, to spread the load or to leave
     inspection/        read-only queries for operators and metrics
 
 Parts do not register themselves. A new part is constructed in `parts.py`, and called from each hook that it needs:

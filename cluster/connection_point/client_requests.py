@@ -50,8 +50,11 @@ class ClientRequests:
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             # Only durable sessions are copied to another connection point, and the copy would miss this change.
-            is_durable = session is not None and session.durable is not None
-            if is_durable and (parts.client_departure.session_sender.underway or parts.changes.is_gate_full):
+            if (
+                session
+                and session.durable is not None
+                and (parts.session_sender.moves(session) or parts.changes.is_gate_full)
+            ):
                 return True
             if self._membership.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True
@@ -78,7 +81,7 @@ class ClientRequests:
         if isinstance(frame, frames.RenewLease):  # changes of interest do not arrive during a recovery
             return self._membership.recovering
         if isinstance(frame, frames.SetAside):
-            return parts.client_departure.session_sender.underway
+            return connection.session is not None and parts.session_sender.moves(connection.session)
         if isinstance(frame, frames.Compressed):  # it can be decompressed only once, so its Publish must not wait
             # These are the conditions under which `handle` defers a Publish. Keep the two the same.
             after = connection.publishes_after
@@ -208,9 +211,20 @@ class ClientRequests:
                 # disconnected.
                 parts.interest.disconnected(session, is_lost=False)
                 parts.connections.remove(connection)
-                if end_session and session.durable is not None:
+                # An MQTT session that is moving expires instead, so that its will is neither lost nor early.
+                durable = session.durable
+                is_moving = durable is not None and (durable.frozen_to is not None or durable.will_hold_s)
+                if end_session and durable is not None and connection.is_mqtt and is_moving:
+                    durable.keep_for(1)
+                elif end_session and durable is not None:
                     parts.durable_sessions.end(session)
                 connection.endpoint.close()
+            case frames.Suspended() | frames.HoldWill() if not connection.is_mqtt:
+                raise Refusal("malformed", f"{type(frame).__name__} is for MQTT")
+            case frames.Suspended():
+                connection.is_suspended = connection.suspended_ms is not None
+            case frames.HoldWill():
+                parts.held_wills.hold(connection)
             case frames.MoveOver(is_whole):
                 parts.fold_moves.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):

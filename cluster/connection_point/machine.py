@@ -24,6 +24,7 @@ from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.limit_watch import LimitWatch
 from cluster.connection_point.inspection.session_totals import SessionTotals
 from cluster.connection_point.journal import SaveBirth
+from cluster.connection_point.migration.arrivals import Arrivals
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
@@ -42,6 +43,7 @@ from cluster.messages import (
     ClientConnected,
     ClientFree,
     ClientFull,
+    ClientPassable,
     ClientReads,
     Drained,
     Event,
@@ -62,6 +64,7 @@ from cluster.messages import (
     WritesWait,
 )
 from cluster.messages.ids import SESSION_MASK
+from cluster.metrics.waits import Waits
 from cluster.users.permission import Permission
 
 HOUSEKEEPING_MS = 1000
@@ -111,6 +114,7 @@ class ConnectionPoint:
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
         )
+        self._arrivals = Arrivals(parts, self._turns, self._mqtt.arrivals, self._forwarded.new_number)
         self._totals = SessionTotals(parts.table)
         self.limit_watch = LimitWatch(config, parts)
         self._conditions = RunningConditions(
@@ -144,11 +148,13 @@ class ConnectionPoint:
             self._conditions,
             self._retire,
             self._forwarded,
+            self._arrivals,
             self._mqtt.system_topics.received,
             self.reloading.apply,
         )
         self.counters = parts.counters
         self.answered = parts.answered
+        self.waits = Waits(parts.publication_intake.acknowledged_us, self._totals.queue_ages)
 
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event, and return the resulting instructions in order."""
@@ -168,6 +174,10 @@ class ConnectionPoint:
                     parts.connections.stalled(stalled_ms)
                     parts.folds.stalled(1000 * stalled_ms)
                 self._tick(now_ms)
+            case ClientPassable(number) if number in self._table.connections:
+                self._table.connections[number].is_passable = True
+            case ClientConnected() if event.state:
+                self._mqtt.adopt(event)
             case ClientConnected():
                 self._connected(event)
             case HandshakeFailed(address, reason):
@@ -187,6 +197,7 @@ class ConnectionPoint:
             # The coordinator may have restarted, so it is sent the state and the requests that it may have lost.
             case LaneUp(peer) if peer == COORDINATOR_PEER:
                 parts.login.report()
+                parts.held_wills.report()
                 parts.condition_requests.ask_again()
             case LaneUp(peer):
                 self._client_names.lane_up(peer, self._out)
@@ -264,6 +275,8 @@ class ConnectionPoint:
         if parts.detached_publishers.in_flight:
             parts.detached_publishers.end_acknowledged()
         parts.takeovers.step()
+        if self._mqtt.arrivals or self._arrivals.stand_ins:
+            self._arrivals.step()
         self._conditions.step()
         self._turns.next_round()
         if parts.connections.events.queued and self._may_publish_events():
@@ -283,6 +296,8 @@ class ConnectionPoint:
         parts.contexts.step()
         if parts.interest.is_busy:
             parts.interest.step()
+        if parts.connection_sender.moves:
+            parts.connection_sender.step()
         # This follows the flush, which disconnects the clients that have moved and may thus end the last session.
         parts.client_departure.step()
 
@@ -355,6 +370,7 @@ class ConnectionPoint:
         # Durable sessions and their migration.
         parts.durable_sessions.tick()
         parts.client_departure.tick()
+        parts.client_moves.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
 
@@ -392,18 +408,23 @@ class ConnectionPoint:
         parts.initial_delivery.forget_given(HOUSEKEEPING_MS)
         parts.durable_sessions.deadlines.select(now_ms)
         parts.durable_sessions.publish_wills()
+        parts.held_wills.publish_due()
+        parts.client_moves.follow_sockets(one.connection for one in self._forwarded.endpoints.values())
+        parts.client_departure.schedule_check()  # a restarted coordinator has lost the requests for a barrier
         parts.publication_intake.credit.drop_idle_budgets()
         parts.filter_work.tidy()
         parts.finished_publishers.announce(parts.detached_publishers.instances)
         # A migration needs the state until its end, to find the notifications that both sides have queued.
         if not self._membership.recovering and not parts.session_sender.underway:
             parts.durable_sessions.deadlines.expire_marks(now_ms)
+            self._arrivals.expire_marks(now_ms)
 
     def _gone(self, connection: Connection) -> None:
         """Clean up after a closed connection. Its session ends too, unless the session is durable."""
         parts = self.parts
         # The will is handled like a frame from the client, so the connection must still have its session.
-        self._publish_will(connection)
+        if not connection.is_relocating:
+            self._publish_will(connection)
         self._turns.remove(connection.number)
         parts.filter_parsing.forget(connection.number)
         parts.login.left(connection)
@@ -423,7 +444,7 @@ class ConnectionPoint:
         parts.sessions.count()
         # Both `disconnected` calls read the session's publishing state, so they must precede `detach`, which resets it.
         parts.publication_intake.disconnected(session)
-        if connection.is_mqtt:
+        if connection.is_mqtt and not connection.is_relocating:
             has_will = parts.detached_publishers.has_pending(session.client_id)
             parts.finished_publishers.disconnected(session, has_will=has_will)
         parts.run_tokens.release(session, everything=True)
@@ -456,6 +477,7 @@ class ConnectionPoint:
             or parts.filter_work.is_throttling
             or parts.filter_checker.has_waiting
             or parts.interest.has_backlog
+            or parts.session_sender.underway
         )
 
     def gauges(self) -> dict[str, int]:
@@ -473,6 +495,8 @@ class ConnectionPoint:
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
             "held_runs": len(parts.run_tokens.held),
             "changes_underway": len(parts.changes.in_flight),
+            "held_wills": len(parts.held_wills.held),
+            "forwarded_clients": len(self._forwarded.homes),
             "mqtt_connections": len(self._mqtt.clients),
             "mqtt_bytes_received": self._mqtt.system_topics.bytes_received,
             "mqtt_bytes_sent": self._mqtt.system_topics.bytes_sent,

@@ -24,10 +24,14 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.client_moves import ClientMoves
+from cluster.connection_point.migration.connection_sender import ConnectionSender
 from cluster.connection_point.migration.fold_moves import FoldMoves
+from cluster.connection_point.migration.release import Release
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.connection_point.past.replays import Replays
@@ -259,6 +263,8 @@ class Parts:
             durable_sessions=durable_sessions,
             folds=folds,
         )
+        wills = self.held_wills = HeldWills(config, clock, out, gate, self.detached_publishers, finished)
+        release = self.release = Release(clock, membership, counters, connections, publication_intake, wills)
         self.session_sender = SessionSender(
             clock=clock,
             membership=membership,
@@ -268,9 +274,14 @@ class Parts:
             incarnation=incarnation,
             resident_sessions=resident_sessions,
             connections=connections,
+            release=release,
+            counters=counters,
             end=durable_sessions.end,
         )
         departure.with_sessions(self.session_sender)
+        sender = ConnectionSender(clock, membership, counters, channel, departure, release, folds.lifetimes)
+        self.connection_sender, departure.has_duties = sender, lambda: wills.is_busy or bool(sender.moves)
+        self.client_moves = ClientMoves(clock, membership, table, out, journal, divisions, departure, release, sender)
         self.session_receiver = SessionReceiver(
             clock=clock,
             membership=membership,

@@ -13,8 +13,9 @@ from cluster.connection_point.durable.operator_requests import change_sessions
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained, part_for
+from cluster.connection_point.migration.arrivals import Arrivals
 from cluster.connection_point.parts import Parts
-from cluster.connection_point.records import Connection
+from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
@@ -25,6 +26,7 @@ from cluster.messages import (
     Acknowledge,
     AdmitPublishers,
     AskBrokerMetrics,
+    AwaitClient,
     BringSession,
     BrokerMetrics,
     Changed,
@@ -76,6 +78,7 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.messages.conditions import DividePart
+from cluster.messages.handover import AboutOffer, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
 from cluster.messages.relay import FindProgress, FoundProgress, SharedRuleSkipped
@@ -99,6 +102,7 @@ class PeerMessages:
         conditions: RunningConditions,
         retire: Callable[[int], None],
         forwarded: ForwardedClients,
+        arrivals: Arrivals,
         metrics: Callable[[int, AboutMetrics], None],
         reload: Callable[[Reload], None],
     ) -> None:
@@ -113,6 +117,7 @@ class PeerMessages:
         self._conditions = conditions
         self._retire = retire
         self._forwarded = forwarded
+        self._arrivals = arrivals
         self._metrics = metrics
         self._reload = reload
 
@@ -157,7 +162,7 @@ class PeerMessages:
             case Definitions() | StartCondition():
                 self._conditions.instructed(message)
             case DividePart():
-                if parts.login.takes_durable:
+                if parts.login.takes_durable and not parts.session_sender.underway:
                     parts.divisions.begin(message)
             case RetireDevice():
                 parts.retirement.retire_for_coordinator(message)
@@ -179,11 +184,14 @@ class PeerMessages:
                     and slot_of(client) == self._membership.slot
                     and session.key == client
                     # A moving client briefly has two sessions, and closes the old one itself.
-                    and not (same_instance and parts.client_departure.may_move(session))
+                    and not (same_instance and (parts.client_departure.may_move(session) or self._is_mqtt(session)))
                 ):
                     parts.takeovers.close_after_packets(
                         session, partial(parts.login.take_over, session, same_instance=same_instance)
                     )
+            case AwaitClient(client_id, instance):
+                parts.held_wills.returned(client_id, instance)
+                parts.client_departure.schedule_check()
             case TakeoverBarrier():
                 parts.takeovers.received(message)
             case Install() | Prepare() | Commit() | Abort() | Retire() | EpochEnd() | Recover() | Rebuild() | Resume():
@@ -196,6 +204,9 @@ class PeerMessages:
                 raise AssertionError(
                     f"{Peer(CONNECTION_POINT, self._membership.slot)} got {type(message).__name__} from {peer}"
                 )
+
+    def _is_mqtt(self, session: Session) -> bool:
+        return session.connection is not None and self._table.connections[session.connection].is_mqtt
 
     def _change_view(self, peer: Peer, message: Message) -> None:
         """Handle a step of a view change or a recovery."""
@@ -233,6 +244,7 @@ class PeerMessages:
                 parts.client_departure.move_clients(addresses, number)
                 parts.availability.update()
                 self._forwarded.leave(addresses)
+                parts.client_moves.tick()
             case AdmitPublishers():
                 parts.publication_intake.credit.is_held = False
                 parts.mqtt_sessions.serve()
@@ -255,7 +267,11 @@ class PeerMessages:
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
                 parts.journal.tick()  # no other tick may follow
+                is_leaving = parts.client_departure.is_leaving  # only this connection point stops
+                parts.held_wills.publish_due(everything=not is_leaving)
                 for connection in list(self._table.connections.values()):
+                    if is_leaving and connection.is_mqtt:
+                        parts.held_wills.hold(connection)
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
 
     def _answer_operator(self, peer: Peer, message: Message) -> None:
@@ -303,6 +319,10 @@ class PeerMessages:
                 parts.folds.notices.received(content)
             case FindProgress() | FoundProgress():
                 parts.folds.forwarders.received(content)
+            case OfferClient():
+                self._arrivals.offered(sender, content)
+            case AboutOffer():
+                parts.connection_sender.received(content)
             case HandFolds():
                 parts.fold_moves.receive(sender, content)
             case FoldsTaken():

@@ -14,6 +14,7 @@ from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Outbox, Position
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.rules.session_rules import SessionRules
@@ -27,6 +28,7 @@ from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import LoggedIn
+from cluster.users.names import client_name
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import columns, frames
 from cluster.wire.compression import Decompressor
@@ -122,6 +124,22 @@ class Connection:
     """The maximum size of the client's frames, from its login on."""
     decompressor: Decompressor | None = None
     """The state of the client's compressed frames, from the first one on."""
+    is_pinned: bool = False
+    is_passable: bool = False
+    """See `ClientConnected.is_pinned` and `ClientPassable`."""
+    forwarded_by: int | None = None
+    """The slot of the other connection point that has the client's socket."""
+    suspended_ms: int | None = None
+    """When an MQTT connection was sent Suspend. `is_suspended` is set by its reply."""
+    is_suspended: bool = False
+    is_relocating: bool = False
+    """Whether this record begins or ends in a move, while the client's connection lasts."""
+
+    def log_in(self, login: LoggedIn, clock_offset_ms: int) -> None:
+        """Record who the client is. The offset converts Unix time to the Tick clock."""
+        self.permission, self.guest, self.login = login.permission, login.guest, login
+        self.client_name = client_name(login.client_id)
+        self.ends_ms = None if login.ends_ms is None else login.ends_ms + clock_offset_ms
 
     @property
     def awaits_login(self) -> bool:
@@ -268,6 +286,10 @@ class ClientTraffic:
     """(time in ms, publications received, notifications sent) at the last operator query, for computing rates."""
     rates: tuple[float, float] | None = None
     """Publications and notifications per second between the last two samples."""
+    folded: int = 0
+    """The number of readings that the session's rules have consumed."""
+    load_sample: tuple[int, float, int] | None = None
+    """(time in ms, messages, `folded`) at the last measurement by `shedding.py`."""
 
 
 @dataclass(slots=True)
@@ -326,6 +348,9 @@ class Session:
     """
     arrived: bool = False
     """Whether the last in-flight notification for a migrated client has been queued here."""
+    overlap: Overlap | None = None
+    """The deduplication of a clean MQTT session that is moving, or that `has_arrived` lately."""
+    has_arrived: bool = False
 
     def __post_init__(self) -> None:
         self.queue = self.outbox

@@ -100,6 +100,7 @@ class ViewChanges:
         parts.changes.abandon_replay()
         parts.barrier.former = None
         parts.client_departure.void()
+        parts.connection_sender.cancel()
         parts.publication_intake.start_recovery()
         parts.run_tokens.reset()
         parts.replays.recover()

@@ -9,7 +9,7 @@ point sends FindHome before it creates a session, and the first to ask becomes t
 sessions whenever their lane to the coordinator connects, and a restarted coordinator assigns no homes until all have
 done so. A crashed connection point's sessions stay assigned to its slot until its replacement lists them.
 
-A leaving connection point hands its sessions over to others. During a handover both store the session, and the one that
+A connection point can hand its sessions over to others. During a handover both store the session, and the one that
 reported it last is the home. The old home deletes its copy only after the coordinator confirms the new home.
 """
 
@@ -19,6 +19,7 @@ from collections.abc import Iterable
 
 from cluster.messages import (
     CONNECTION_POINT,
+    AwaitClient,
     DurableEnded,
     DurableHomes,
     DurableMoved,
@@ -41,6 +42,7 @@ class SessionRegistry:
         self._open: dict[str, dict[int, int]] = {}  # client id -> client number -> instance, newest last
         self._homes: dict[str, list[int]] = {}  # client id -> slots, with the current home last
         self._listed: set[int] = set()  # slots that have listed their durable sessions
+        self._awaited: dict[str, dict[int, AwaitClient]] = {}  # client id -> slot that holds its will -> request
 
     def __len__(self) -> int:
         return len(self._open)
@@ -61,6 +63,8 @@ class SessionRegistry:
 
     def close_all(self, slot: int) -> None:
         """Log out the clients of a dead connection point. Its durable sessions stay assigned to its slot."""
+        for request in [waiting[slot] for waiting in self._awaited.values() if slot in waiting]:
+            self.await_client(slot, AwaitClient(request.client_id, request.instance, is_over=True))
         for client_id, sessions in list(self._open.items()):
             for client in [client for client in sessions if slot_of(client) == slot]:
                 self._closed(client_id, client)
@@ -134,6 +138,10 @@ class SessionRegistry:
             case SessionOpened(client_id, client, instance):
                 sessions = self._open.setdefault(client_id, {})
                 sessions.pop(client, None)
+                if message.continues:  # an MQTT connection's instance begins with the time of its login
+                    is_outdated = any(other > instance for other in sessions.values())
+                    sessions[client] = instance
+                    return [Send(Peer(CONNECTION_POINT, slot_of(client)), SessionTaken(client, False))] * is_outdated
                 # Notify all older sessions: one may have ignored an earlier notice during a client migration.
                 notices: list[Instruction] = [
                     Send(Peer(CONNECTION_POINT, slot_of(older)), SessionTaken(older, older_instance == instance))
@@ -141,10 +149,22 @@ class SessionRegistry:
                     if slot_of(older) != slot_of(client)
                 ]
                 sessions[client] = instance
+                for slot, request in list(self._awaited.get(client_id, {}).items()):
+                    notices += self.await_client(slot, request)
                 return notices
             case SessionClosed(client_id, client):
                 self._closed(client_id, client)
         return []
+
+    def await_client(self, slot: int, request: AwaitClient) -> list[Instruction]:
+        """Return the reply if the client has logged in again, and otherwise keep the request until it does."""
+        has_returned = any(one != request.instance for one in self._open.get(request.client_id, {}).values())
+        waiting = self._awaited.pop(request.client_id, {}) | {slot: request}
+        if has_returned or request.is_over:
+            del waiting[slot]
+        if waiting:
+            self._awaited[request.client_id] = waiting
+        return [Send(Peer(CONNECTION_POINT, slot), request)] if has_returned else []
 
     def _closed(self, client_id: str, client: int) -> None:
         sessions = self._open.get(client_id, {})

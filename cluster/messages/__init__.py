@@ -75,6 +75,7 @@ from cluster.messages.events import (
     ClientConnected,
     ClientFree,
     ClientFull,
+    ClientPassable,
     ClientReads,
     Died,
     Drained,
@@ -143,12 +144,14 @@ from cluster.messages.instructions import (
     CutOutput,
     DiscardOutputMarks,
     Disconnect,
+    DivertClients,
     Flush,
     Instruction,
     Kill,
     Log,
     NameOutputClients,
     ParseFilter,
+    PassClient,
     PauseClient,
     Persist,
     ReadOutput,
@@ -218,12 +221,14 @@ from cluster.messages.publications import (
     Result,
     Run,
 )
+from cluster.messages.rebalancing import RebalancingMessage
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
 from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
 from cluster.messages.relay import FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reload import Reload, Reloaded, ReloadMessage
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
+    AwaitClient,
     ClientBegan,
     DurableEnded,
     DurableHomes,
@@ -291,6 +296,7 @@ AnyMessage = (
     PublicationMessage
     | SubscriptionMessage
     | MembershipMessage
+    | RebalancingMessage
     | ReportMessage
     | SessionMessage
     | OperatorMessage
@@ -347,6 +353,7 @@ __all__ = [
     "AskSeen",
     "Authenticate",
     "Authenticated",
+    "AwaitClient",
     "Batch",
     "Begin",
     "BringSession",
@@ -362,6 +369,7 @@ __all__ = [
     "ClientFree",
     "ClientFull",
     "ClientKey",
+    "ClientPassable",
     "ClientReads",
     "ClientsMoved",
     "CloseClient",
@@ -383,6 +391,7 @@ __all__ = [
     "Died",
     "DiscardOutputMarks",
     "Disconnect",
+    "DivertClients",
     "DividePart",
     "Drain",
     "Drained",
@@ -458,6 +467,7 @@ __all__ = [
     "ParseFilter",
     "Part",
     "PartReport",
+    "PassClient",
     "PastRead",
     "PauseClient",
     "Peer",

@@ -41,6 +41,16 @@ class ClientConnected(NamedTuple):
     """Empty for the native protocol, or "mqtt" for MQTT 3.1.1 and 5."""
     listener: str = ""
     """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
+    is_pinned: bool = False
+    """Whether only this connection point listens on the port."""
+    state: bytes = b""
+    """`PassClient.state`, if a connection point has passed the socket. It may be this one, if passing failed."""
+
+
+class ClientPassable(NamedTuple):
+    """The client's socket can be passed to another process, because it has neither TLS nor WebSocket."""
+
+    connection: int
 
 
 class HandshakeFailed(NamedTuple):
@@ -274,6 +284,7 @@ Event = (
     | Loads
     | Nodes
     | ClientConnected
+    | ClientPassable
     | HandshakeFailed
     | Authenticated
     | FilterParsed

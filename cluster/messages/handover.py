@@ -1,7 +1,4 @@
-"""Messages with which a departing connection point migrates its durable sessions to other connection points.
-
-For non-durable sessions, only the rule state is migrated. See `connection_point/migration/`.
-"""
+"""Messages with which a connection point moves sessions to another. See `connection_point/migration/`."""
 
 from __future__ import annotations
 
@@ -85,6 +82,20 @@ class FoldsTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """Confirms receipt of a migrating client's rule state (HandFolds), even if no session expects it."""
 
     former: int
+
+
+class OfferClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=32, gc=False):
+    """Asks the receiver to open a moving MQTT client's clean session. An empty `offer` cancels the move."""
+
+    number: int
+    offer: bytes
+
+
+class AboutOffer(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=33, gc=False):
+    """The offered session now gets its notifications, or else the move is over: complete, refused or cancelled."""
+
+    number: int
+    is_held: bool
 
 
 AboutSession = HandFolds | FoldsTaken | BringSession | HandSession | AboutHandover | KeepSession

@@ -40,6 +40,26 @@ class CloseClient(NamedTuple):
     connection: int
 
 
+class PassClient(NamedTuple):
+    """Flush a client's socket and pass it to a connection point on this machine. ClientClosed follows here.
+
+    The receiver gets ClientConnected with `state`, and reads `unread` before the socket. Bytes that were already
+    read may still arrive here. A further PassClient adds them to `unread`.
+    """
+
+    connection: int
+    slot: int
+    state: bytes
+    unread: bytes = b""
+
+
+class DivertClients(NamedTuple):
+    """Pass the next `sockets` new MQTT sockets to a connection point on this machine, if they come soon."""
+
+    slot: int
+    sockets: int
+
+
 class PauseClient(NamedTuple):
     """Stop reading from the client's socket until ResumeClient. Bytes already read may still arrive."""
 
@@ -252,6 +272,8 @@ Instruction = (
     | Connect
     | SendClient
     | CloseClient
+    | PassClient
+    | DivertClients
     | PauseClient
     | ResumeClient
     | Authenticate

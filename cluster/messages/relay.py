@@ -7,7 +7,7 @@ import msgspec
 from cluster.messages.base import Message
 from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
-from cluster.messages.handover import AboutSession
+from cluster.messages.handover import AboutOffer, AboutSession, OfferClient
 from cluster.messages.interest import AboutInterest
 from cluster.messages.valid import AboutValid
 
@@ -42,7 +42,7 @@ class FoundProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
 
 AboutRules = SharedRuleSkipped | FindProgress | FoundProgress
-Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | AboutInterest | AboutRules
+Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | AboutInterest | AboutRules | OfferClient | AboutOffer
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):

@@ -14,6 +14,8 @@ class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
     client_id: str
     client: int
     instance: int
+    continues: bool = False
+    """Whether an MQTT connection has moved here. It then yields to a newer login, instead of closing it."""
 
 
 class SessionClosed(Message, frozen=True, array_like=True, tag=26, gc=False):
@@ -95,6 +97,15 @@ class TakeoverBarrier(Message, frozen=True, array_like=True, tag=98, gc=False):
     """The slots of the connection points that the barrier has passed. The first is the sender."""
 
 
+class AwaitClient(Message, frozen=True, array_like=True, tag=99, gc=False):
+    """Asks the coordinator to send this message back once the client has logged in as another instance."""
+
+    client_id: str
+    instance: int
+    is_over: bool = False
+    """Whether this withdraws the request."""
+
+
 SessionMessage = (
     SessionOpened
     | SessionClosed
@@ -106,4 +117,5 @@ SessionMessage = (
     | DurableEnded
     | ClientBegan
     | TakeoverBarrier
+    | AwaitClient
 )

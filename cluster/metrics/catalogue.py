@@ -301,6 +301,25 @@ DELAYS = (
         _us(DELAY_BUCKETS_MS),
     ),
     _histogram(
+        "publish_ack",
+        CONNECTION_POINT,
+        "Time from reading an MQTT message with QoS 1 or 2 until it is acknowledged, including waits for the disk.",
+        _us(DELAY_BUCKETS_MS),
+    ),
+    _histogram(
+        "queue_age",
+        CONNECTION_POINT,
+        "Age of the oldest unsent notification of each connected subscriber that is behind, sampled once per metrics "
+        "interval and weighted by the subscriber's traffic. Time spent offline does not count.",
+        _us(DELAY_BUCKETS_MS),
+    ),
+    _gauge(
+        "session_write_seconds",
+        CONNECTION_POINT,
+        "The longest wait for a write to the session store in the last metrics interval.",
+        "session_write_us",
+    ),
+    _histogram(
         "publication_age",
         (ACCESS_POINT, MATCHER, EXIT_POINT),
         "Time from accepting a publication until a slice starts processing it. The difference between two layers is "
@@ -325,8 +344,8 @@ LOAD = (
     _counter(
         "useful_seconds",
         (*_ALL, COORDINATOR),
-        "Time that a slice has spent handling events and sending the results, excluding idle time. Its rate is the "
-        "slice's utilisation.",
+        "Time that a slice has spent working, which is whenever its event loop does not sleep. Slices that share a "
+        "process divide that time. Its rate is the slice's utilisation.",
         "useful_us",
     ),
     _counter(
@@ -366,6 +385,9 @@ STATE = (
     _gauge("index_bytes", MATCHER, "Memory used by the matching index."),
     _counter("subscription_changes", (ACCESS_POINT, MATCHER), "Subscriptions opened, updated or closed.", "changes"),
     _gauge("connections", CONNECTION_POINT, "Open client sockets."),
+    _counter(
+        "mqtt_messages", CONNECTION_POINT, "Messages accepted from MQTT clients, plus notifications sent to them."
+    ),
     _gauge("mqtt_connections", CONNECTION_POINT, "Open sockets of MQTT clients."),
     _counter(
         "mqtt_bytes",
@@ -427,6 +449,10 @@ STATE = (
         "Connections closed because the client consumed its notifications too slowly.",
         "slow_disconnected",
     ),
+    _counter("clients_moved", CONNECTION_POINT, "Sessions moved to another connection point."),
+    _counter("clients_disconnected_to_move", CONNECTION_POINT, "MQTT clients that had to reconnect for a move."),
+    _gauge("held_wills", CONNECTION_POINT, "Wills of clean sessions that wait for their moved client's return."),
+    _gauge("forwarded_clients", CONNECTION_POINT, "Clients connected here whose session is at another slice."),
     _gauge("durable_sessions", CONNECTION_POINT, "Durable sessions, connected or not."),
     _gauge(
         "durable_bytes",

@@ -54,7 +54,7 @@ from cluster.mqtt.plain_reading import PlainReader, plain_pubacks
 from cluster.mqtt.publishing import MqttPublishing, Reading
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
-from cluster.mqtt.subscribing import Subscribing
+from cluster.mqtt.subscribing import Subscribing, subscribe_frame
 from cluster.mqtt.system_messages import system_messages
 from cluster.wire.frames import (
     Acknowledged,
@@ -73,6 +73,9 @@ from cluster.wire.frames import (
     Refused,
     ServerFrame,
     Skipped,
+    Subscribe,
+    Suspend,
+    Suspended,
     Welcome,
 )
 
@@ -83,6 +86,7 @@ BEHIND_BYTES: Final = 1 << 20
 BEFORE_LOGIN_BYTES: Final = 1 << 18
 """Reading pauses when more bytes than this have arrived while the login is pending."""
 
+_RUNNING, _SUSPENDING, _SUSPENDED = range(3)
 _ANSWERS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
 
 
@@ -100,8 +104,24 @@ class MqttConnection:
     """Translates between one client's MQTT packets and native protocol frames, and enforces its keep-alive."""
 
     __slots__ = (
-        "_backlog_bytes", "_deferred", "_delivering", "_direct", "_exchanges", "_has_answers", "_heard", "_is_idle",
-        "_plain", "_publishing", "_reader", "_settings", "_subscribing", "_waiting", "link", "login",
+        "_backlog_bytes",
+        "_deferred",
+        "_delivering",
+        "_direct",
+        "_exchanges",
+        "_has_answers",
+        "_heard",
+        "_is_idle",
+        "_plain",
+        "_publishing",
+        "_reader",
+        "_settings",
+        "_subscribing",
+        "_suspension",
+        "_waiting",
+        "link",
+        "login",
+        "payloads",
     )  # fmt: skip
 
     def __init__(
@@ -120,7 +140,7 @@ class MqttConnection:
             topics=topics,
             subscriptions=settings.subscriptions,
         )
-        payloads = payloads.for_client()
+        payloads = self.payloads = payloads.for_client()
         self._plain = PlainReader(settings, topics, payloads)
         self.link = MqttLink()
         self._publishing = MqttPublishing(self.link, settings, payloads)
@@ -138,6 +158,7 @@ class MqttConnection:
             has_users=has_users,
         )
         self._is_idle = self._has_answers = False
+        self._suspension = _RUNNING
         self._direct: DirectEncoder | None = None
         """The encoder for the subscription that matched last. Any packet or frame that is handled discards it."""
         self._waiting: deque[Packet | BrokenStream] = NO_DEQUE
@@ -155,7 +176,17 @@ class MqttConnection:
     @property
     def waits_to_publish(self) -> bool:
         """Whether packets wait for the login or for flow control. They are handled even if the socket closes."""
-        return bool(self._waiting) and not self.link.is_over
+        return bool(self._waiting or self._suspension) and not self.link.is_over
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the client's DISCONNECT waits."""
+        return bool(self._waiting) and isinstance(self._waiting[-1], DisconnectPacket)
+
+    def subscriptions(self) -> list[Subscribe]:
+        """Return the frames with which another connection point continues a clean session's subscriptions."""
+        frames = map(subscribe_frame, self._subscribing.by_text.values())
+        return [msgspec.structs.replace(frame, again=True) for frame in frames]
 
     @property
     def is_behind(self) -> bool:
@@ -211,7 +242,7 @@ class MqttConnection:
         self._direct = None
         first = len(link.to_broker)
         try:
-            while waiting and not link.is_over:
+            while waiting and not link.is_over and not self._suspension:
                 packet = waiting[0]
                 if isinstance(packet, BrokenStream):
                     self._break(packet)
@@ -237,8 +268,13 @@ class MqttConnection:
         self._waiting = self._waiting or NO_DEQUE
         if not self._waiting and (self.login.is_in or self.login.connect is None):
             self._backlog_bytes = 0
-        self._is_idle = self.login.is_in and not self._waiting and not self._reader.pending
-        self._exchanges.flush()
+        self._is_idle = self.login.is_in and not (self._waiting or self._reader.pending or self._suspension)
+        self._flush()
+        if self._suspension == _SUSPENDING and not (
+            self._publishing.awaits_broker or self._subscribing.awaits_broker or self._exchanges.awaits_broker
+        ):
+            self._suspension = _SUSPENDED
+            link.to_broker.append(Suspended())
 
     def _take_answers(self) -> None:
         """Handle the client's acknowledgements ahead of its other waiting packets.
@@ -350,14 +386,21 @@ class MqttConnection:
             self.link.log("messages dropped", f"{frame.notifications} did not fit in the client's queue")
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
+        elif isinstance(frame, Suspend):
+            self._suspension, self._is_idle = _SUSPENDING if frame.is_suspended else _RUNNING, False
+        elif self.login.is_in and isinstance(frame, KeptIdentifiers | Welcome):
+            if isinstance(frame, Welcome):  # from the connection point to which the connection has moved
+                self._suspension, self._heard = _RUNNING, None
+                self._publishing.relocated(frame.publish_window, frame.publish_window_bytes)
+                self._exchanges.relocated()
+                self._subscribing.flags.relocated()
         elif isinstance(frame, KeptIdentifiers):
             self.login.take_identifiers(frame)
         elif isinstance(frame, Welcome | Held):
             self.login.accepted(frame)
             self._see_welcomed()
         elif isinstance(frame, Move):
-            # An MQTT client cannot hold two connections during a move, so disconnect it now rather than in 30 s.
-            self.link.end(Reason.USE_ANOTHER_SERVER, "this connection point is about to leave")
+            self.link.disconnect(Reason.USE_ANOTHER_SERVER, "the client moves to another connection point")
         elif isinstance(frame, Bye):
             self.login.bye(frame)
         if self._is_idle or type(frame) is NotifyValid:  # retained messages unblock no waiting packet
@@ -397,7 +440,11 @@ class MqttConnection:
     def hold(self, full: bool) -> None:
         """Withhold receive credit while the socket's write buffer is full, so that no more notifications are sent."""
         self._exchanges.is_held = full
-        self._exchanges.flush()
+        self._flush()
+
+    def _flush(self) -> None:
+        if self._suspension != _SUSPENDED:  # else the frames could reach neither connection point
+            self._exchanges.flush()
 
     # Time ---------------------------------------------------------------------------------------------------------
 
@@ -410,7 +457,7 @@ class MqttConnection:
             is_read: The socket is open and not paused. Otherwise both timeouts restart, since the client cannot meet
                 them.
         """
-        if self._heard is None or not is_read:
+        if self._heard is None or not is_read or self._suspension:
             self._heard = TickTime(now_ms)
         silent_ms = now_ms - self._heard.now_ms
         keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0

@@ -77,7 +77,9 @@ class Delivering:
             zip(lengths, matches, runs, positions, marks, all_facts, strict=True)
         ):
             packet = plain.packets[place]
-            if type(packet) is PlainQos1 and self._exchanges.has_capacity:
+            if mark and position in self._exchanges.continued:
+                self._exchanges.continued.remove(position)
+            elif type(packet) is PlainQos1 and self._exchanges.has_capacity:
                 self._exchanges.send_plain_qos_1(position, packet)
             elif type(packet) is bytes and packet:
                 self._exchanges.send_plain((position,), packet)

@@ -17,7 +17,7 @@ from zlib import crc32
 
 import msgspec
 
-from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST
+from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PlainQos1, PublishPacket, PubrelPacket
@@ -60,8 +60,24 @@ class Exchanges:
     """Sends PUBLISH packets to one client, and tracks their QoS 1 and 2 handshakes (exchanges)."""
 
     __slots__ = (
-        "_alias_bytes", "_aliases", "_blocked", "_consumed", "_done", "_earlier", "_freed", "_in_flight", "_last_id",
-        "_link", "_sent", "_unstored", "_waiting", "aliases_max", "in_flight_max", "is_held", "is_persistent",
+        "_alias_bytes",
+        "_aliases",
+        "_blocked",
+        "_consumed",
+        "_done",
+        "_earlier",
+        "_freed",
+        "_in_flight",
+        "_last_id",
+        "_link",
+        "_sent",
+        "_unstored",
+        "_waiting",
+        "aliases_max",
+        "continued",
+        "in_flight_max",
+        "is_held",
+        "is_persistent",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink) -> None:
@@ -96,6 +112,22 @@ class Exchanges:
         The key is 0 if the write has not been requested yet.
         """
         self._consumed = self._last_id = 0
+        self.continued: set[int] = NO_SET
+        """The positions whose exchanges have outlasted a move of the session. Their redelivery is skipped."""
+
+    @property
+    def awaits_broker(self) -> bool:
+        return bool(self._blocked)
+
+    def relocated(self) -> None:
+        """Continue the open exchanges with another connection point, which has not sent their notifications."""
+        unfinished = [*self._in_flight.values(), *(one[2] for one in self._waiting)]
+        if self.is_persistent:
+            self.continued = {*self._done, *(one.position for one in unfinished)} or NO_SET
+            return
+        self._consumed, self._done = 0, NO_LIST
+        for one in unfinished:
+            one.position = 0
 
     def resume(self, sent: Mapping[int, SentMessage], gone: list[int]) -> None:
         """Restore the unfinished QoS 1 and 2 handshakes after a reconnect.

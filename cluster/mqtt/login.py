@@ -160,24 +160,27 @@ class MqttLogin:
         )
         # A stored session is resumed even if it will end with this connection.
         self.is_persistent = not packet.clean_start or asked_s > 0
+        self.hello = msgspec.structs.replace(self.hello_again(), user=user, password=password)
+        link.to_broker.append(self.hello)
+
+    def hello_again(self) -> Hello:
+        """Return the login frame without the credentials."""
+        assert self._instance is not None, "a login before CONNECT"
         window = min(RECEIVE_WINDOW, self._exchanges.in_flight_max) if self.is_persistent else RECEIVE_WINDOW
-        self.hello = Hello(
+        return Hello(
             VERSION,
-            link.client_id,
-            instance,
+            self._link.client_id,
+            self._instance,
             window,
             self.is_persistent,
             max(self._expiry_s, 1) if self.is_persistent else 0,
             DELIVERIES if self.is_persistent else 0,
-            user=user,
-            password=password,
             folds=True,
             durable_folds=True,
             shared_rules=True,
             skips=True,
             past=True,
         )
-        link.to_broker.append(self.hello)
 
     def leave(self, packet: DisconnectPacket) -> None:
         """Handle the client's DISCONNECT."""

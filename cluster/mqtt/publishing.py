@@ -144,6 +144,16 @@ class MqttPublishing:
         """Whether a QoS 2 message awaits its PUBREC or PUBREL."""
         return bool(self._to_be_released)
 
+    @property
+    def awaits_broker(self) -> bool:
+        """Whether a reply to the client waits for the connection point."""
+        is_releasing = self.receipts is not None and self.receipts.awaits_broker
+        return is_releasing or bool(self._unanswered or self._clearing or self._repeating)
+
+    def relocated(self, window: int, window_bytes: int) -> None:
+        """Continue with the credit of another connection point."""
+        self._window_upto, self._window_bytes = self._acknowledged + window, window_bytes
+
     def allow(self, upto: int, window: int, window_bytes: int) -> None:
         """Apply the flow control window for publishing that the connection point has granted."""
         self._window_upto = max(self._window_upto, upto + window)
@@ -316,7 +326,7 @@ class MqttPublishing:
 
     def acknowledged(self, frame: Acknowledged) -> None:
         """Apply the broker's acknowledgement of publications, and send the PUBACKs and PUBRECs that are now due."""
-        upto = frame.upto
+        upto = frame.upto or self._acknowledged  # after a move, the broker counts from the next publication
         self.allow(upto, frame.window, frame.window_bytes)
         if frame.rejected or frame.not_kept:
             self._record_failures(frame)

@@ -41,6 +41,10 @@ class Receipts:
         self._retained: set[int] = NO_SET
         """Packet identifiers of retained messages whose acknowledgement is still to be stored."""
 
+    @property
+    def awaits_broker(self) -> bool:
+        return bool(self._releasing)
+
     def find(self, packet: PublishPacket) -> ReceivedMessage | None:
         """Return the record of a retransmitted message, or None if the message is new.
 

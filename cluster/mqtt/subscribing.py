@@ -159,6 +159,10 @@ class Subscribing:
         """Whether the next packet must wait, because too many requests are pending or other clients go first."""
         return len(self._asked) + len(self._closing) > UNANSWERED or self._budget.must_wait
 
+    @property
+    def awaits_broker(self) -> bool:
+        return bool(self._asked or self._closing) or self._budget.must_wait
+
     def below_system_topics(self) -> list[MqttSubscription]:
         """Return the subscriptions to `$SYS` topics."""
         return [held for held in self.by_text.values() if held.asked.topic_filter.startswith(SYSTEM_TOPICS)]
@@ -285,15 +289,9 @@ class Subscribing:
         answer.missing += 1
         self._asked = self._asked or {}
         self._asked[request] = answer, len(answer.reasons) - 1, held
-        text = "not true and " * asked.is_flag + text_of(asked.filter)
-        if self.is_persistent:
-            text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
-        if asked.rule:
-            text += f" then {asked.rule}"
-        policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
-        initial = INITIAL_VALID if retained else INITIAL_NONE
-        text = with_past(text, asked.past)
-        self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial, wakes=not asked.is_flag))
+        frame = subscribe_frame(held, carried if self.is_persistent else None)
+        initial, text = INITIAL_VALID if retained else INITIAL_NONE, with_past(frame.filter, asked.past)
+        self._link.to_broker.append(msgspec.structs.replace(frame, request=request, filter=text, initial=initial))
 
     def find(self, number: int) -> MqttSubscription | None:
         """Return the open or closed subscription that a notification refers to."""
@@ -437,6 +435,18 @@ class Subscribing:
             return
         packet = UnsubackPacket if answer.is_closing else SubackPacket
         self._link.write(packet(answer.packet_id, tuple(answer.reasons), self._link.explained(answer.explanation)))
+
+
+def subscribe_frame(held: MqttSubscription, carried: _Carried | None = None) -> Subscribe:
+    """Return the frame that opens a subscription for live messages."""
+    asked = held.asked
+    text = "not true and " * asked.is_flag + text_of(asked.filter)
+    if carried is not None:
+        text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
+    if asked.rule:
+        text += f" then {asked.rule}"
+    policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
+    return Subscribe(0, held.number, text, policy, wakes=not asked.is_flag)
 
 
 def _for_bridge(options: TopicRequest, asked: TopicSubscription) -> TopicRequest:

@@ -28,12 +28,20 @@ class WantedFlags:
 
     def open(self, number: int, topic: str, identifier: int, *, retain_as_published: bool) -> None:
         """Announce the source of a subscription to the flag `topic`, or announce it again."""
-        self._version += 1
         properties = Properties(subscription_identifier=(identifier,) if identifier else ())
         packet = PublishPacket(topic, b"", 0, True, properties=properties)
+        self._announce(number, packet, retain_as_published)
+
+    def relocated(self) -> None:
+        """Announce the sources at another connection point. The device gets only the flags that change."""
+        for number, (_, packet, retain_as_published) in list(self._flags.items()):
+            self._announce(number, packet, retain_as_published)
+
+    def _announce(self, number: int, packet: PublishPacket, retain_as_published: bool) -> None:
+        self._version += 1
         self._flags = self._flags or {}
         self._flags[number] = self._version, packet, retain_as_published
-        filter = f"topic == {literal_text(topic.removeprefix(WANTED_TOPICS))}"
+        filter = f"topic == {literal_text(packet.topic.removeprefix(WANTED_TOPICS))}"
         # There is no lease: the device notices a lost connection by its keep-alive.
         self._link.to_broker.append(Advertise(number, filter, others=True, lease_ms=0, version=self._version))
 

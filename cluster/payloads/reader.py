@@ -19,8 +19,10 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec import Meta
 
+from cluster.helpers.empty import NO_SET
 from cluster.payloads.decoded import (
     DECODED_BYTES,
+    Batch,
     TooLargeError,
     TooManyReadingsError,
     UndecodableError,
@@ -97,6 +99,7 @@ class PayloadReader:
         "_known",
         "_publication_bytes",
         "_rules",
+        "_sparkplug_topics",
         "attributes_max",
         "client_id",
         "losses",
@@ -126,6 +129,8 @@ class PayloadReader:
         self._devices = [devices]  # in a list, so that `adopt_rules` reaches the readers of all clients
         self.losses = DecodingLosses()
         self.sparkplug = SparkplugDecoder()
+        self._sparkplug_topics: set[str] = NO_SET
+        """The topics whose declarations the client needs if it moves."""
         self.client_id = ""
         """The publisher's client id, which is recorded with samples of undecodable payloads."""
         self.user: str | None = ""
@@ -142,8 +147,18 @@ class PayloadReader:
         reader = object.__new__(PayloadReader)
         for name in self.__slots__:
             setattr(reader, name, getattr(self, name))
-        reader.user = None
+        reader.user, reader._sparkplug_topics = None, NO_SET
         return reader
+
+    def client_state(self) -> tuple[str, str | None, dict[str, Any]]:
+        """Return the arguments of `continue_client`. An edge node that stays connected does not repeat its birth."""
+        return self.client_id, self.user, self.sparkplug.declared_for(self.user, self._sparkplug_topics)
+
+    def continue_client(self, client_id: str, user: str | None, declared: dict[str, Any]) -> None:
+        """Read the payloads of a client that has moved here from another process."""
+        self.client_id, self.user, self._sparkplug_topics = client_id, user, set(declared) or NO_SET
+        for topic, one in declared.items():
+            self.sparkplug.declare(user or "", topic, one)
 
     def adopt_rules(self, other: PayloadReader) -> None:
         """Use another reader's rules and device table from now on, also in the readers of connected clients."""
@@ -450,7 +465,7 @@ class PayloadReader:
         """
         topic, payload, meaning, content_type, user, _ = message
         if meaning.format == "sparkplug":
-            return self.sparkplug.readings(topic, payload, user, splits=splits), None
+            return self._sparkplug(topic, payload, user, splits=splits), None
         if meaning.format != AUTO:
             return DECODERS[meaning.format](payload), None
         if content_type and (declared := format_of_content_type(content_type)):
@@ -464,9 +479,18 @@ class PayloadReader:
             except JSON_ERRORS:
                 pass
         if is_sparkplug_topic(topic) and short_text(payload) is None:
-            return self.sparkplug.readings(topic, payload, user, splits=splits), None
+            return self._sparkplug(topic, payload, user, splits=splits), None
         name, document = detect(payload)
         return document, short_text(payload) if name in ("influx", "ultralight") and not meaning.root else None
+
+    def _sparkplug(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
+        batch = self.sparkplug.readings(topic, payload, user, splits=splits)
+        if self.client_id and topic not in self._sparkplug_topics and self.sparkplug.declared_for(user, [topic]):
+            self._sparkplug_topics = self._sparkplug_topics or set()
+            self._sparkplug_topics.add(topic)
+            if not len(self._sparkplug_topics) % 1024:  # forget those whose declarations were evicted
+                self._sparkplug_topics = set(self.sparkplug.declared_for(user, self._sparkplug_topics))
+        return batch
 
     def _expand_lists(self, collector: Collector, message: _Message) -> None:
         if collector.lists and message.meaning.lists:

@@ -128,6 +128,17 @@ class SparkplugDecoder:
         encode = msgspec.msgpack.encode
         return [encode((user, key, one)) for user, own in self._declared.items() for key, one in own.items()]
 
+    def declared_for(self, user: str | None, topics: Iterable[str]) -> dict[str, _Declared]:
+        """Return the declarations with which a user's messages on these topics are decoded."""
+        own = {} if user is None else self._declared.get(user, {})
+        return {topic: own[key] for topic in topics if (key := _key(topic)) in own}
+
+    def declare(self, user: str, topic: str, declared: _Declared) -> None:
+        """Adopt declarations from another process."""
+        if self.changes is not None:
+            self.changes[user, _key(topic)] = declared
+        self._store(user, _key(topic), declared)
+
     def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
         """Like `decode`, but name a command's metrics `command.NAME`, because nothing has measured their values."""
         batch = self.decode(topic, payload, user, splits=splits)
@@ -157,8 +168,7 @@ class SparkplugDecoder:
             raise UndecodableError("is not valid Sparkplug B") from error
         metrics: list[tuple[str, Any]] = []
         _gather(message.metrics, "", metrics)
-        prefix, levels = _levels(topic)
-        key = (prefix + levels[0], *levels[1:2], *levels[3:])
+        levels, key = _levels(topic)[1], _key(topic)
         is_birth = levels[2:3] in (["NBIRTH"], ["DBIRTH"])
         known = self._take(user, key)
         declared = _declarations(metrics, len(topic)) if is_birth else known
@@ -207,6 +217,11 @@ class SparkplugDecoder:
             self._take(largest, oldest := next(iter(self._declared[largest])))
             if self.changes is not None:
                 self.changes[largest, oldest] = None
+
+
+def _key(topic: str) -> tuple[str, ...]:
+    prefix, levels = _levels(topic)
+    return prefix + levels[0], *levels[1:2], *levels[3:]
 
 
 def _readings(

@@ -999,6 +999,27 @@ class EndTurn(Frame, frozen=True, array_like=True, tag=33, gc=False):
     """CPU time to charge to the budget for parsing filters. If it is not 0, the reply also waits for that budget."""
 
 
+class Suspend(Frame, frozen=True, array_like=True, tag=97, gc=False):
+    """Stop or resume handling an MQTT client's packets, because its session moves. The reply to a stop is Suspended."""
+
+    is_suspended: bool
+
+
+class Suspended(Frame, frozen=True, array_like=True, tag=35, gc=False):
+    """All requests of a suspended MQTT connection are answered."""
+
+
+class Relocate(Frame, frozen=True, array_like=True, tag=98, gc=False):
+    """Continue a suspended MQTT connection at the connection point in `slot`. A clean session travels in `session`."""
+
+    slot: int
+    session: bytes = b""
+
+
+class HoldWill(Frame, frozen=True, array_like=True, tag=36, gc=False):
+    """The connection point that forwards an MQTT client disconnects it, and expects it to return."""
+
+
 class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
     """A resumed MQTT session's packet identifiers in use. `gone` lists sent notifications that no longer exist."""
 
@@ -1033,6 +1054,8 @@ ClientFrame = (
     | SetWill
     | PublishAgain
     | EndTurn
+    | Suspended
+    | HoldWill
     | CheckFit
     | ListSources
     | Define
@@ -1061,6 +1084,8 @@ ServerFrame = (
     | Move
     | Held
     | KeptIdentifiers
+    | Suspend
+    | Relocate
     | FitChecked
     | SourcesListed
     | Defined

@@ -70,3 +70,11 @@ class MqttState(msgspec.Struct, array_like=True):
     """The filters of closed subscriptions that still have unacknowledged messages, by subscription number."""
     instance: int | None = None
     """The instance of the session's latest MQTT connection."""
+    will_hold_s: int = 0
+    """If the broker has ended that connection to move it: how long the will and the session's expiry wait at least."""
+
+    def returned(self, instance: int | None) -> None:
+        """End the hold. The will is dropped, unless its own connection continues."""
+        if self.will_hold_s and instance != self.instance:
+            self.will = None
+        self.will_hold_s = 0

@@ -37,7 +37,7 @@ from cluster.users.gate import (
     LoginRequest,
     PasswordCheck,
 )
-from cluster.users.names import client_name, holds_backlog
+from cluster.users.names import holds_backlog
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
@@ -164,12 +164,8 @@ class Authentication:
 
     def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
         """Record the client's identity on the connection, and return its Hello without the password."""
-        connection.permission, connection.guest = found.permission, found.guest
-        connection.login = found
-        connection.client_name = client_name(found.client_id)
+        connection.log_in(found, attempt.began_ms - attempt.time_ms)
         connection.is_renamed = found.client_id != attempt.hello.client_id
-        if found.ends_ms is not None:
-            connection.ends_ms = attempt.began_ms + found.ends_ms - attempt.time_ms
         return msgspec.structs.replace(attempt.hello, client_id=found.client_id, password="")
 
     def renew(self, connection: Connection, token: str) -> frames.TokenRenewed:

@@ -49,7 +49,7 @@ class ClientEvents:
     def record(self, what: str, connection: Connection, **details: str) -> None:
         """Queue the event `connected` or `disconnected` for a connection that has a session."""
         session = connection.session
-        if not self._is_enabled or session is None or session.is_condition:
+        if not self._is_enabled or session is None or session.is_condition or connection.is_relocating:
             return
         if len(self.queued) >= QUEUED_MAX:
             self._dropped += 1

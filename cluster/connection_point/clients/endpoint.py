@@ -14,6 +14,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
+from cluster.messages import Instruction, PassClient
+from cluster.mqtt.connection import MqttConnection
 from cluster.wire.frames import ClientFrame, ServerFrame
 
 
@@ -52,6 +54,16 @@ class ClientEndpoint(ABC):
     def connection_ended(self) -> Sequence[ClientFrame]:
         """Handle the end of the connection, and return the frames that publish the client's MQTT will, if any."""
         return ()
+
+    @property
+    def mqtt(self) -> MqttConnection | None:
+        """The protocol state of an MQTT client whose socket is here."""
+        return None
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether an MQTT client has left, and only its last packets remain to be handled."""
+        return False
 
     @property
     def has_unsubmitted(self) -> bool:
@@ -94,3 +106,18 @@ class SocketEndpoint(ClientEndpoint):
 
     def set_full(self, full: bool) -> None:
         """Handle the socket's write buffer filling up or draining."""
+
+
+class PassedEndpoint(ClosedEndpoint, SocketEndpoint):
+    """Stands for a socket that is being passed to another connection point, and sends its last reads after it."""
+
+    def __init__(self, out: list[Instruction], order: PassClient) -> None:
+        self._out = out
+        self._order = order._replace(state=b"")
+        out.append(order)
+
+    def received(self, data: bytes) -> None:
+        self._out.append(self._order._replace(unread=data))
+
+    def disconnected(self) -> None:
+        """Do nothing."""

@@ -3,6 +3,7 @@
 MQTT cannot redirect a client, and with shared ports a connection point has no address of its own to redirect an SDK
 client to. So the connection point that has the socket relays frames in both directions (`messages/forwarded.py`). The
 home authenticates the client again, and treats it like any other client, under a negative connection number.
+A plain socket is passed to a home on the same machine instead, and an MQTT client's session soon follows its socket.
 
 Backpressure works as on a socket. The home acknowledges an SDK client's bytes only while it would read that client's
 socket, and the forwarder stops reading at WINDOW_BYTES unacknowledged bytes. The forwarder also reports when the client
@@ -29,7 +30,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.messages import CONNECTION_POINT, FromClient, Peer, ToClient
 from cluster.view import View
 from cluster.wire.codec import encode_frame
-from cluster.wire.frames import ClientFrame, Ping, ServerFrame
+from cluster.wire.frames import ClientFrame, Ping, Relocate, ServerFrame
 
 WINDOW_BYTES = 512 << 10
 """Maximum bytes of one SDK client that its home has not acknowledged, apart from the last read of the socket."""
@@ -59,7 +60,7 @@ class ForwardedClients:
     """Relays clients between the connection point with their socket and the one with their session."""
 
     def __init__(self, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns) -> None:
-        self._membership = membership
+        self.membership = membership
         self.channel = channel
         self._connections = connections
         self._turns = turns
@@ -75,6 +76,11 @@ class ForwardedClients:
         """For each SDK client in `homes`, the function to call once per ping interval."""
         self._sweep = Sweep(self.timers, min(PASS_MS, connections.ping_ms))
         channel.on_restart.append(self._disconnect_all)
+
+    def new_number(self) -> int:
+        """Return a number for a connection that has no socket here."""
+        self._last_number -= 1
+        return self._last_number
 
     def serve(self) -> None:
         """Start accepting forwarded clients. Until the users are known, a login would be granted every permission."""
@@ -94,7 +100,7 @@ class ForwardedClients:
 
     def _check_view(self) -> None:
         """End the forwarded connections whose other connection point has been replaced or removed."""
-        view, planned = self._membership.view, self._membership.next
+        view, planned = self.membership.view, self.membership.next
         if view is self._checked or view is None:
             return
         self._checked = view
@@ -113,7 +119,7 @@ class ForwardedClients:
 
     def incarnation(self, slot: int) -> int:
         """Return a connection point's process generation (incarnation), or 0 if it is not a cluster member."""
-        member = None if self._membership.view is None else self._membership.view.member(Peer(CONNECTION_POINT, slot))
+        member = None if self.membership.view is None else self.membership.view.member(Peer(CONNECTION_POINT, slot))
         return 0 if member is None else member.incarnation
 
     def received(self, sender: int, message: FromClient | ToClient) -> None:
@@ -130,9 +136,8 @@ class ForwardedClients:
     def _from_client(self, sender: int, message: FromClient) -> None:
         key = sender, message.client
         if message.identity is not None:
-            self._last_number -= 1
             kind = ForwardedSdkEndpoint if message.is_sdk else ForwardedEndpoint
-            self.endpoints[key] = kind(self, self._connections, self._last_number, key, message.identity)
+            self.endpoints[key] = kind(self, self._connections, self.new_number(), key, message.identity)
             self._connections.accept(self.endpoints[key].connection)
         endpoint = self.endpoints.get(key)
         if endpoint is None:
@@ -162,7 +167,7 @@ class ForwardedEndpoint(ClientEndpoint):
         self._owner = owner
         self._key = key
         self.connection = connections.new(number, self, *identity)
-        self.connection.is_mqtt = self.IS_MQTT
+        self.connection.is_mqtt, self.connection.forwarded_by = self.IS_MQTT, key[0]
         self._is_starting = False
         """Whether only an MQTT client's login frame (Hello) has been forwarded so far.
 
@@ -179,6 +184,8 @@ class ForwardedEndpoint(ClientEndpoint):
 
     def send(self, frame: ServerFrame) -> None:
         self._relay(_encode([frame]))
+        if type(frame) is Relocate:
+            self._owner.endpoints.pop(self._key, None)
 
     def close(self) -> None:
         self._relay(b"", ended=True)

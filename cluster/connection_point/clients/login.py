@@ -167,13 +167,11 @@ class Login:
                 raise Refusal("durable", f"expires is {hello.expires_s} s, the limit is {limit} s")
             if hello.max_deliver < 0:
                 raise Refusal("durable", f"max_deliver is {hello.max_deliver}")
-            if self._client_departure.session_sender.settled:
-                raise Refusal("unavailable", "the durable sessions of this connection point are about to move")
             if self._resident_sessions.journal.is_backlogged(self._out.held):
                 raise Refusal("unavailable", "durable sessions are waiting for disk space or for the store")
             if (resident := self._resident_sessions.find(hello.client_id)) is not None:
                 self._durable_sessions.end_orphans([resident])
-            if self._resident_sessions.find(hello.client_id) is None:
+            if self._resident_sessions.find(hello.client_id) is None or self._is_frozen(hello.client_id):
                 # Another connection point may store the session.
                 connection.asked = hello
                 self._connections.logged_in(connection)  # so that the sockets of a reconnect storm do not evict it
@@ -209,6 +207,20 @@ class Login:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.endpoint.discards_durable_session:
             self.end_durable(hello.client_id)
+        session = self.attach(connection, hello)
+        # Only a plain SDK session is welcomed at once. A durable one waits for the disk, and an MQTT client for the
+        # will of its older connection.
+        if session.durable is None and not connection.is_mqtt:
+            self._sessions.welcome(session, False, [])
+        if connection.endpoint.discards_durable_session:  # after SessionOpened, which closes that session's connection
+            self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
+        session.awaits_takeover = connection.is_mqtt
+        if connection.is_mqtt:
+            session.greeting = session.greeting or (False, [])
+            self._takeovers.after_wills(connection.number, hello.client_id, partial(self._welcome, connection))
+
+    def attach(self, connection: Connection, hello: frames.Hello) -> Session:
+        """Create or resume the session of a client that has been admitted, here or before a move."""
         window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection = connection.number
@@ -224,23 +236,15 @@ class Login:
         connection.frame_bytes = self._connections.forwarded_frame_bytes if forwards else self._connections.frame_bytes
         self._receive_permissions.hold(session, connection.permission)
         self._connections.session_opened(connection)
-        self._counters["logins_accepted"] += 1
+        self._counters["logins_accepted"] += not connection.is_relocating
         if connection.permission.user:
             connection.counted = connection.permission.user
             self._users[connection.counted] += 1
         self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
-        # Only a plain SDK session is welcomed at once. A durable one waits for the disk, and an MQTT client for the
-        # will of its older connection.
-        if session.durable is None and not connection.is_mqtt:
-            self._sessions.welcome(session, False, [])
-        self._out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
-        if connection.endpoint.discards_durable_session:  # after SessionOpened, which closes that session's connection
-            self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
-        session.awaits_takeover = connection.is_mqtt
-        if connection.is_mqtt:
-            session.greeting = session.greeting or (False, [])
-            self._takeovers.after_wills(connection.number, hello.client_id, partial(self._welcome, connection))
+        opened = SessionOpened(hello.client_id, session.key, hello.instance, connection.is_relocating)
+        self._out.append(Send(COORDINATOR_PEER, opened))
+        return session
 
     def _may_be_overtaken(self, connection: Connection, older: Session) -> bool:
         if connection.number >= 0 or connection.is_mqtt:  # only forwarded clients have negative numbers
@@ -295,7 +299,14 @@ class Login:
     def end_durable(self, client_id: str) -> None:
         """End a client's durable session after an MQTT clean start, unless the client has reconnected to it."""
         durable = self._resident_sessions.find(client_id)
-        if durable is not None and self._table.sessions[durable.number].connection is None:
+        if durable is None or self._table.sessions[durable.number].connection is not None:
+            return
+        if durable.mqtt is not None:
+            durable.mqtt.returned(None)
+        if durable.frozen_to is not None:  # the receiver may have the session already
+            ended = Send(COORDINATOR_PEER, ClientBegan(client_id))
+            self._client_departure.session_sender.when_taken(client_id, partial(self._out.append, ended))
+        else:
             self._durable_sessions.end(self._table.sessions[durable.number])
 
     def connections_of(self, user: str) -> int:
@@ -369,6 +380,8 @@ class Login:
             if home == self._membership.slot:
                 self._not_begun(client_id)
             return None
+        if home == self._membership.slot and self._is_frozen(client_id):
+            home, address = -1, ""
         if self.is_shared and not self._is_member(home):
             address = ""
         is_away = self.is_shared and home != self._membership.slot and not address
@@ -389,7 +402,7 @@ class Login:
             self._connections.refuse(connection, bye)
             return None
         try:
-            if self._client_departure.moving is not None or self._client_departure.session_sender.settled:
+            if self._client_departure.moving is not None:
                 raise Refusal("shutdown", "this connection point is about to leave")
             self.open(connection, hello)
         except Refusal as refusal:
@@ -397,6 +410,10 @@ class Login:
             self._connections.refuse(connection, refusal.bye)
             return None
         return connection
+
+    def _is_frozen(self, client_id: str) -> bool:
+        durable = self._resident_sessions.find(client_id)
+        return durable is not None and durable.frozen_to is not None
 
     def _is_member(self, slot: int) -> bool:
         return self._membership.view is not None and slot in self._membership.view.connection_points

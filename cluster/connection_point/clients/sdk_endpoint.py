@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 
 from cluster.connection_point.clients.connections import Connections
-from cluster.connection_point.clients.endpoint import SocketEndpoint
+from cluster.connection_point.clients.endpoint import PassedEndpoint, SocketEndpoint
 from cluster.connection_point.clients.forwarded_clients import HOME_LOST, WINDOW_BYTES, ForwardedClients, HomeChannel
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.errors import CodecError
-from cluster.messages import ClientConnected, CloseClient, PauseClient, ResumeClient, SendClient, ToClient
+from cluster.messages import ClientConnected, CloseClient, PassClient, PauseClient, ResumeClient, SendClient, ToClient
 from cluster.wire.codec import FrameReader, FrameTooLargeError, decode_client_frame, encode_frame
 from cluster.wire.frames import Bye, Ping, Pong, ServerFrame, Welcome
 from cluster.wire.proxy_header import UNLISTED, begins_header
@@ -161,10 +161,15 @@ class ForwardingSdkEndpoint(SdkEndpoint):
             super().send(frame)
 
     def close(self) -> None:
-        """Close the socket, or start forwarding if the login has found the session at another connection point."""
+        """Close the socket, or pass or forward it if the login has found the session at another connection point."""
         connection, hello, self._hello = self.connection, self._hello, b""
         if connection.home is None or not hello:
             super().close()
+            return
+        has_only_hello = not connection.backlog and not self._reader.pending
+        if connection.is_passable and has_only_hello and self._forwarded.membership.is_beside(connection.home):
+            order = PassClient(self._number, connection.home, b"", len(hello).to_bytes(4, "little") + hello)
+            self._connections.sockets[self._number] = PassedEndpoint(self._out, order)
             return
         self._home = HomeChannel(self._forwarded, self, connection.home)
         self._home_heard_ms = self._clock.now_ms

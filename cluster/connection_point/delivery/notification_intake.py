@@ -124,6 +124,8 @@ class NotificationIntake:
                     self._enqueue(session, results, exit_point, message, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated)
+            if session.overlap is not None and chunk.run:
+                chunk = session.overlap.admit(chunk)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)

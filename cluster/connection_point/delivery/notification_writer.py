@@ -89,6 +89,7 @@ class NotificationWriter:
         count = len(chunk.run) >> 2
         self._sent_directly.add(number)
         self._counters["notifications"] += count
+        self._counters["mqtt_messages"] += count
         self._recent.sent(session.key, outbox.flight.sent, [chunk])
         outbox.flight.bypass(count)
         return True
@@ -126,7 +127,7 @@ class NotificationWriter:
                 self._flush_durable(session, session.durable)
                 continue
             assert session.connection is not None, f"{session.client_id} is not connected"
-            readable = self._table.connections[session.connection].full_ms is None
+            readable = self._table.connections[session.connection].full_ms is None and session.greeting is None
             if subscriptions.serving and readable:
                 self._initial_delivery.give(number, session)
             if readable and not subscriptions.serving:
@@ -136,6 +137,7 @@ class NotificationWriter:
                     self._recent.sent(session.key, session.outbox.flight.sent - sum(map(len, chunks)), chunks)
                 for chunk in chunks:
                     self._counters["notifications"] += len(chunk)
+                    self._counters["mqtt_messages"] += len(chunk) * session.publications.is_mqtt
                     self._out.write(session, chunk.frame())
             self._settle(number, session)
             if session.outbox.overflowed:
@@ -165,9 +167,14 @@ class NotificationWriter:
         if session.subscriptions.serving:
             self._initial_delivery.queue(durable.number, session, durable)
         connection = None if session.connection is None else self._table.connections[session.connection]
-        if connection is not None and session.greeting is None and connection.full_ms is None:
+        if (
+            connection is not None
+            and session.greeting is None
+            and connection.full_ms is connection.suspended_ms is None
+        ):
             for batch in durable.take(session.guard):
                 self._counters["notifications"] += len(batch)
+                self._counters["mqtt_messages"] += len(batch) * connection.is_mqtt
                 session.traffic.durable_sent += len(batch)
                 self._counters["redelivered"] += sum(batch.again)
                 self._out.write(session, batch.frame())

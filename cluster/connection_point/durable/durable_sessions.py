@@ -158,6 +158,8 @@ class DurableSessions:
         else:
             session = self._table.sessions[durable.number]
             self._mqtt_sessions.publish_will_if_due(durable)  # after a restart, the client can beat `publish_wills`
+            if durable.mqtt is not None:
+                durable.mqtt.returned(hello.instance)
             if hello.session != durable.name:
                 listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
         number = self._sessions.number()

@@ -228,6 +228,10 @@ class DurableSession(SessionQueue):
     def held_bytes(self) -> int:
         return self._queue.bytes + self._shelf.bytes
 
+    def next_accepted_us(self) -> int | None:
+        first = next(filter(None, map(self._queue.entries.get, self._delivery_progress.ready)), None)
+        return None if first is None else first.run[2]
+
     def owes(self, position: int) -> bool:
         return position in self._queue.entries
 
@@ -654,6 +658,18 @@ class DurableSession(SessionQueue):
         for number, held in subscriptions.items():
             self.save_subscription(number, held)
         self.save()
+
+    @property
+    def will_hold_s(self) -> int:
+        return 0 if self.mqtt is None else self.mqtt.will_hold_s
+
+    def keep_marks(self, marks: Iterable[tuple[str, int, int]]) -> None:
+        """Give a departing session its own watermarks, because the connection point's advance without it."""
+        if self.marks is None:
+            self.marks = SessionMarks()
+            for publisher, instance, sequence in marks:
+                self.mark((publisher, instance), sequence)
+            self.save()
 
     def freeze(self, to: int) -> None:
         """Start moving the session to the slot `to`. It stops accepting notifications once that is on disk."""

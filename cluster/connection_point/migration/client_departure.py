@@ -1,4 +1,4 @@
-"""Moves the clients of a departing connection point to other connection points.
+"""Empties a departing connection point, moves SDK clients, and obtains the view changes that all moves wait for.
 
 Clients are asked to move in batches, because restoring all subscriptions at once would delay publications at the new
 connection points. Both connection points serve a client while it moves.
@@ -8,12 +8,13 @@ flight to it have arrived by then. When the last client has gone, the coordinato
 
 If the removal is cancelled, the clients that were already asked finish their move in the same way.
 
-Durable sessions are migrated by `session_sender.py` instead.
+Durable sessions are migrated by `session_sender.py` instead, and clean MQTT sessions by `connection_sender.py`.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.records import Session
@@ -33,6 +34,8 @@ MOVING_AT_ONCE = 500
 
 A client that exceeds this by itself moves alone.
 """
+SHARED_PORT_TRIES = 8
+"""How often a client tries the address that it is sent to, because a shared port may lead it back here."""
 PATIENCE_MS = 1000
 """How long to wait for a client to move before asking other clients in its place.
 
@@ -81,6 +84,11 @@ class ClientDeparture:
         """The sessions whose clients had moved away before the current change of the cluster view began."""
         self._waiting: dict[int, Session] = {}
         """The sessions whose clients have moved as asked, until `_has_waiting` finds them complete."""
+        self._before_barrier: list[Callable[[], None]] = []
+        self._in_barrier = 0
+        """How many of those callbacks were added before the current view change began."""
+        self.has_duties: Callable[[], bool] = bool
+        """Returns whether something other than a session must end before this connection point may leave."""
 
     def with_sessions(self, session_sender: SessionSender) -> None:
         """Set the session sender, which is constructed later because of a circular dependency."""
@@ -98,11 +106,29 @@ class ClientDeparture:
         self._divisions.cancel()
         if self.moving != addresses:
             self.moving = addresses
-            # Clients with a durable session are redirected later, by the session sender.
-            ordinary = [number for number, session in self._table.sessions.items() if session.durable is None]
+            ordinary = [number for number, session in self._table.sessions.items() if self._moves_itself(session)]
             self._to_ask = deque((number, place) for place, number in enumerate(ordinary))
             self._going = {}
         self._advance()
+
+    def _moves_itself(self, session: Session) -> bool:
+        if session.durable is not None or session.connection is None:
+            return False
+        return not self._table.connections[session.connection].is_mqtt
+
+    def ask(self, session: Session, address: str) -> None:
+        """Ask an SDK client to move from a connection point that stays."""
+        session.was_asked_to_move = True
+        self._out.write(session, frames.Move([address] * SHARED_PORT_TRIES))
+
+    def after_barrier(self, action: Callable[[], None]) -> None:
+        """Call `action` once the notifications now in flight to here have arrived, unless a recovery comes first."""
+        self._before_barrier.append(action)
+        self.schedule_check()
+
+    @property
+    def is_leaving(self) -> bool:
+        return self.moving is not None and not self._stays
 
     def tick(self) -> None:
         """Ask more clients to move, in case earlier ones have timed out."""
@@ -133,7 +159,7 @@ class ClientDeparture:
     @property
     def takes_none(self) -> bool:
         """Whether this connection point refuses incoming session migrations."""
-        return self.moving is not None or self.session_sender.settled
+        return self.moving is not None
 
     def stay(self) -> None:
         """Cancel this connection point's departure. Durable sessions past the point of no return still migrate."""
@@ -158,7 +184,7 @@ class ClientDeparture:
         """Return whether a client that has moved waits for a view change."""
         sessions = self._table.sessions
         self._waiting = {key: one for key, one in self._waiting.items() if sessions.get(key) is one and not one.arrived}
-        return bool(self._waiting)
+        return bool(self._waiting or self._before_barrier)
 
     def ended(self, session: Session) -> None:
         """Remove an ended durable session from the migration."""
@@ -169,7 +195,9 @@ class ClientDeparture:
         """Schedule a check of the departure for the end of the round. A check per event would take quadratic time."""
         if self._stays and not self.session_sender.underway:
             self._stays, self.moving = False, None
-        self._is_due = self.moving is not None or bool(self._waiting)
+        self._is_due = (
+            self.moving is not None or bool(self._waiting or self._before_barrier) or self.session_sender.underway
+        )
 
     def step(self) -> None:
         """Continue moving this connection point's clients away, if `schedule_check` was called in this round.
@@ -185,13 +213,13 @@ class ClientDeparture:
         """Ask more clients to move, and report to the coordinator when clients have moved or none remain."""
         self._is_due = False
         if self.moving is None or self._stays:
-            if self._has_waiting():
+            if self._has_waiting() or self.session_sender.all_held:
                 self._out.append(Send(COORDINATOR_PEER, ClientsMoved(0)))
             return
         if self._to_ask:
             self._ask(self.moving)
         self.session_sender.begin(self.moving)  # a session may have migrated here since the last call
-        if not self._table.sessions and self._changes.settled and not self._table.due_wills:
+        if not self._table.sessions and self._changes.settled and not (self._table.due_wills or self.has_duties()):
             if not self._validity.handover.leave():
                 return  # valid publications are still being handed over, or a disk write is pending
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
@@ -204,6 +232,7 @@ class ClientDeparture:
         Their sessions can be closed when the change ends.
         """
         self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
+        self._in_barrier = len(self._before_barrier)
         self.session_sender.view_change()
         self._divisions.view_change()
 
@@ -212,7 +241,7 @@ class ClientDeparture:
 
         The sessions of moved clients would have been closed at its end, and now wait for a later view change.
         """
-        self._flushed = set()
+        self._flushed, self._before_barrier, self._in_barrier = set(), [], 0
         self.session_sender.void()
         self._divisions.cancel()
 
@@ -236,3 +265,6 @@ class ClientDeparture:
             self.session_sender.void()
         self.session_sender.flushed()
         self._divisions.flushed()
+        for action in self._before_barrier[: self._in_barrier]:
+            action()
+        self._before_barrier, self._in_barrier = self._before_barrier[self._in_barrier :], 0

@@ -1,4 +1,4 @@
-"""Transfers the rule state of a non-durable session when its connection point departs.
+"""Transfers the rule state of a non-durable session when its SDK client moves.
 
 While it moves, the client has two sessions (`client_departure.py`):
 
@@ -47,6 +47,12 @@ class _MovedRules(msgspec.Struct, array_like=True):
 _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 
+def moved_rules(session: Session) -> bytes:
+    """Serialise the state of a session's rules, for `ComingState.state`."""
+    rules, folds = session.rules, {number: folded.moved() for number, folded in session.folds.items()}
+    return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds, [*rules.retained]))
+
+
 class FoldMoves:
     """Sends and receives the rule state of moving clients."""
 
@@ -87,8 +93,7 @@ class FoldMoves:
             rules.are_stopped = True
             slot = slot_of(ClientKey(rules.successor))
             if self._is_member(slot):
-                folds = {number: folded.moved() for number, folded in session.folds.items()}
-                state = msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds, [*rules.retained]))
+                state = moved_rules(session)
                 self._in_flight[session.key] = session, slot
                 message = HandFolds(session.key, rules.successor, session.client_id, session.instance, state)
                 self._channel.send(slot, message)

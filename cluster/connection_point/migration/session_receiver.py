@@ -1,4 +1,4 @@
-"""Receives durable sessions from a departing connection point, the source (`session_sender.py`).
+"""Receives durable sessions from another connection point, the source (`session_sender.py`).
 
     opening    BringSession has arrived. The subscriptions are persisted and registered with the matchers.
     held       Both are done, and the source is notified. New notifications are queued at positions far above the

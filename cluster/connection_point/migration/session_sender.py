@@ -1,4 +1,4 @@
-"""Migrates durable sessions from a departing connection point to the remaining ones (`session_receiver.py`).
+"""Migrates durable sessions to other connection points (`session_receiver.py`).
 
     bringing   The receiver gets the subscriptions and registers them with the matchers. From then on, both connection
                points persist the session's notifications.
@@ -6,16 +6,15 @@
                no slices and serves as a barrier.
     freezing   The view change has ended. All earlier notifications have arrived here, and the receiver gets all later
                ones. The sender stops accepting notifications for the sessions, and persists that decision.
-    handing    The sender disconnects the clients and sends each session's data. It includes the watermarks of the
-               session's recent publishers, which the receiver uses to drop duplicates.
+    handing    The sender releases the clients (`release.py`) and sends each session's data. It includes the watermarks
+               of the session's recent publishers, which the receiver uses to drop duplicates.
     (gone)     The receiver has persisted the data, and the coordinator has recorded it as the session's home.
 
 A migration can be cancelled before freezing, and always completes afterwards: if either side restarts, the sender
 starts again from BringSession. A session always has exactly one home, which is the sender until the receiver has
 persisted all the data. Subscription changes wait for the whole migration.
 
-All sessions are frozen together, and only while no session is migrating here. No new session starts until they are
-gone, so one persisted set of watermarks is correct for all of them.
+Sessions move in batches, which are frozen together. The next batch starts when they are gone.
 """
 
 from __future__ import annotations
@@ -23,6 +22,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
 
 import msgspec
 
@@ -30,10 +31,12 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.durable.recent_publishers import MarksByDigest
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.migration.release import STEP_MS, Release, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
-from cluster.connection_point.records import Session
+from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.fold_resumption import moved_folds
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession
@@ -43,6 +46,8 @@ from cluster.wire.sequences import Watermarks
 
 RETRY_MS = 1_000
 """The pause before another attempt when no connection point can accept a session."""
+BATCH = 1000
+"""Maximum number of sessions in a batch of a departure. Their clients pause from the freeze until their turn."""
 PER_TICK = 250
 """Maximum number of sessions that are offered, and that are handed over, at once. All of them could take seconds."""
 
@@ -60,6 +65,9 @@ class DepartingSession:
     retry_ms: int | None = 0
     """When to offer the session to its receiver (BringSession message); None while the reply is awaited."""
     held: bool = False
+    chosen_ms: int | None = None
+    """When the session was chosen for one receiver. It stays if that fails. None in a departure."""
+    then: Callable[[], None] | None = None
 
 
 class SessionSender:
@@ -75,6 +83,8 @@ class SessionSender:
         incarnation: int,
         resident_sessions: ResidentSessions,
         connections: Connections,
+        release: Release,
+        counters: Counters,
         end: Callable[[Session], None],
     ) -> None:
         self._clock = clock
@@ -85,6 +95,8 @@ class SessionSender:
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
         self._connections = connections
+        self._release = release
+        self._counters = counters
         self._end = end
         self._next = first_number(incarnation)
         self._hands: dict[str, DepartingSession] = {}
@@ -99,8 +111,6 @@ class SessionSender:
         self._freezes = False
         self.frozen = False
         """Whether the migrating sessions have stopped queueing notifications here, and that is recorded on disk."""
-        self._marks: MarksByDigest | None = None
-        """The watermarks at the time when the sessions were frozen, while they are."""
         channel.on_restart.append(self._start_over)
 
     @property
@@ -111,14 +121,24 @@ class SessionSender:
     @property
     def all_held(self) -> bool:
         """Whether the receivers have confirmed all sessions' subscriptions, so that the cutover can begin."""
-        if self._freezes or self._resident_sessions.arriving:
+        if self._freezes:
             return False
         return bool(self._hands) and all(hand.held for hand in self._hands.values())
 
-    @property
-    def settled(self) -> bool:
-        """Whether the migration can no longer be cancelled."""
-        return self._freezes
+    def moves(self, session: Session) -> bool:
+        """Return whether this session is migrating, so that its subscriptions must not change."""
+        return session.durable is not None and session.client_id in self._hands
+
+    def _mqtt_connection(self, session: Session) -> Connection | None:
+        connection = None if session.connection is None else self._table.connections[session.connection]
+        return connection if connection is not None and connection.is_mqtt else None
+
+    def can_move(self, session: Session) -> bool:
+        """Return whether a session is at home here, and its MQTT client waits neither to log in nor to subscribe."""
+        connection, durable = self._mqtt_connection(session), session.as_durable
+        if connection is not None and (session.greeting is not None or is_subscribing(connection)):
+            return False
+        return durable.is_known_here and self._resident_sessions.find(session.client_id) is durable
 
     def restore(self) -> None:
         """After a restart, resume migrating the sessions that had already stopped queueing notifications here."""
@@ -128,17 +148,34 @@ class SessionSender:
             if durable.frozen_to is not None:
                 self._freezes = self.frozen = True
                 self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
-        self._marks = MarksByDigest(self._watermarks) if self.frozen else None
+        self._keep_marks()  # earlier releases did not store them
+
+    def _keep_marks(self) -> None:
+        sessions = [hand.session.as_durable for hand in self._hands.values()]
+        are_needed = any(one.marks is None and one.publishers.digests != b"" for one in sessions)
+        marks = MarksByDigest(self._watermarks if are_needed else Watermarks(1))
+        for durable in sessions:
+            durable.keep_marks(marks.of(durable.publishers))
+
+    def move(self, session: Session, receiver: int, address: str) -> None:
+        """Add a session to a batch that is not frozen. An SDK client is later redirected to `address`."""
+        hand, self._addresses = self._add(session), [address]
+        hand.receiver, hand.chosen_ms = receiver, self._clock.now_ms
+        if len(self._hands) <= PER_TICK:  # `tick` offers the others
+            self._bring(hand)
+
+    def when_taken(self, client_id: str, action: Callable[[], None]) -> None:
+        """Call `action` once a frozen session has arrived at its receiver."""
+        self._hands[client_id].then = action
 
     def begin(self, addresses: list[str]) -> None:
-        """Start migrating all durable sessions. Their clients are later redirected to one of `addresses`."""
+        """Start the next batch of a departure. SDK clients are later redirected to one of `addresses`."""
         self._addresses = addresses
-        if self._freezes or len(self._hands) == len(self._resident_sessions):
+        if self._freezes or len(self._hands) >= min(BATCH, len(self._resident_sessions)):
             return
-        self._flushes = False
-        new = [durable.number for durable in self._resident_sessions if durable.client_id not in self._hands]
-        for place, number in enumerate(new):
-            hand = self._add(self._table.sessions[number])
+        new = (self._table.sessions[one.number] for one in self._resident_sessions if one.client_id not in self._hands)
+        for place, session in enumerate(list(islice(filter(self.can_move, new), BATCH - len(self._hands)))):
+            hand = self._add(session)
             if place < PER_TICK:  # `tick` offers the others
                 self._bring(hand)
 
@@ -152,16 +189,12 @@ class SessionSender:
         self._flushes = False
 
     def ended(self, session: Session) -> None:
-        """Stop tracking a session that has ended.
-
-        Its migration is cancelled, unless the decision to hand it over is already on disk.
-        """
+        """Stop migrating a session that has ended or stays. A receiver that has not got its data drops its copy."""
         hand = self._hands.pop(session.client_id, None)
-        if hand is not None and not self.frozen:
+        if hand is not None:
             self._cancel(hand)
         if not self._hands:
             self._freezes = self.frozen = self._flushes = False
-            self._marks = None
             self._to_hand.clear()
 
     def _cancel(self, hand: DepartingSession) -> None:
@@ -170,6 +203,7 @@ class SessionSender:
 
     def _add(self, session: Session) -> DepartingSession:
         self._next += 1
+        self._flushes = False
         hand = self._hands[session.client_id] = DepartingSession(session, self._next)
         return hand
 
@@ -178,14 +212,14 @@ class SessionSender:
         self._flushes = False
         durable = hand.session.as_durable
         if hand.receiver is None:
-            view = self._membership.view
-            others = [] if view is None else [slot for slot in view.connection_points if slot != self._membership.slot]
-            able = [slot for slot in others if slot not in hand.refused]
+            able = [slot for slot in self._membership.others if slot not in hand.refused]
+            if (connection := self._mqtt_connection(hand.session)) is not None:
+                able = [slot for slot in able if self._release.can_follow(connection, slot)] or able
             if not able:
                 hand.refused.clear()  # retry later: a connection point may join, or cancel its departure
                 hand.retry_ms = self._clock.now_ms + RETRY_MS
                 return
-            hand.receiver = able[durable.number % len(able)]
+            hand.receiver = able[hand.handover % len(able)]
         subscriptions = [(number, *held) for number, held in sorted(durable.subscriptions.items())]
         hand.held, hand.retry_ms = False, None
         message = BringSession(
@@ -194,17 +228,27 @@ class SessionSender:
         self._channel.send(hand.receiver, message)
 
     def _hand(self, hand: DepartingSession) -> None:
-        """Disconnect the session's client, and send its stored data to the connection point that takes it over."""
+        """Release the session's client, and send its stored data to the connection point that takes it over."""
         assert hand.receiver is not None, "a frozen session without a receiver"
-        if hand.session.connection is not None:
+        if (connection := self._mqtt_connection(hand.session)) is not None:
+            if is_subscribing(connection):  # the change was on its way, and would wait for the end of the migration
+                self._release.disconnect(connection)
+            elif not self._release.make_quiet(connection):
+                self._to_hand.append(hand)
+                return
+            elif self._release.can_follow(connection, hand.receiver):
+                self._release.relocate(connection, hand.receiver)
+            else:
+                self._release.disconnect(connection)
+        elif hand.session.connection is not None:
             address = next((one for one in self._addresses if one), "")
             code = "redirect" if address else "unavailable"
             bye = Bye(code, "the durable session moves to another connection point", address)
             self._connections.refuse(self._table.connections[hand.session.connection], bye)
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
-        assert self._marks is not None, "a session is handed over before it is frozen"
-        marks = (self._marks if durable.marks is None else MarksByDigest(durable.marks)).of(durable.publishers)
+        assert durable.marks is not None, "a session is handed over before it is frozen"
+        marks = MarksByDigest(durable.marks).of(durable.publishers)
         encoded, folds, replays = (
             msgspec.msgpack.encode(entries),
             moved_folds(hand.session),
@@ -242,6 +286,8 @@ class SessionSender:
                 hand.held, hand.retry_ms = True, None
                 if self.frozen:
                     self._hand(hand)
+            case "refused" if not self._freezes and hand.chosen_ms is not None:
+                self.ended(hand.session)
             case "refused" if not self._freezes:
                 self._cancel(hand)
                 hand.refused.add(sender)
@@ -250,7 +296,11 @@ class SessionSender:
             case "unknown" if self.frozen and hand.held:
                 self._bring(hand)
             case "taken":
+                hand.receiver = None  # there is nothing to cancel
+                self._counters["clients_moved"] += 1
                 self._end(hand.session)
+                if hand.then is not None:
+                    hand.then()
             case _:
                 pass
 
@@ -276,16 +326,24 @@ class SessionSender:
         if not self._flushes or not self.all_held:
             return
         self._flushes = False
+        for hand in [one for one in self._hands.values() if not self.can_move(one.session)]:
+            self.ended(hand.session)
+        if not self._hands:
+            return
         self._freezes = True
+        self._keep_marks()
         for hand in self._hands.values():
+            if (connection := self._mqtt_connection(hand.session)) is not None:
+                self._release.suspend(connection)
             assert hand.receiver is not None, "held by nobody"
             hand.session.as_durable.freeze(hand.receiver)
-        self._journal.then(self._freeze)
+        self._journal.then(partial(self._freeze, list(self._hands.values())))
 
-    def _freeze(self) -> None:
+    def _freeze(self, batch: list[DepartingSession]) -> None:
         """Start sending the sessions to their new connection points, now that the decision to do so is on disk."""
-        self.frozen = bool(self._hands)
-        self._marks = MarksByDigest(self._watermarks) if self.frozen else None
+        if not any(self._hands.get(hand.session.client_id) is hand for hand in batch):
+            return  # they have all ended, and another batch may have begun
+        self.frozen = True
         for hand in self._hands.values():
             hand.session.as_durable.frozen = True
         self._to_hand = deque(self._hands.values())
@@ -304,7 +362,11 @@ class SessionSender:
             return
         self._hand_some()
         members, left = {None, *self._membership.view.connection_points}, PER_TICK
-        for hand in self._hands.values():
+        for hand in list(self._hands.values()):
+            is_optional = hand.chosen_ms is not None and not self._freezes
+            if is_optional and (hand.receiver not in members or now_ms - (hand.chosen_ms or now_ms) > STEP_MS):
+                self.ended(hand.session)
+                continue
             if not self._freezes and hand.receiver not in members:
                 self._give_up(hand)
                 hand.retry_ms = 0

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.connections import Connections
-from cluster.connection_point.clients.endpoint import SocketEndpoint
+from cluster.connection_point.clients.endpoint import PassedEndpoint, SocketEndpoint
 from cluster.connection_point.clients.forwarded_clients import (
     HOME_LOST,
     ForwardedClients,
@@ -25,13 +26,16 @@ from cluster.connection_point.clients.forwarded_clients import (
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.connection_point.clients.traces import trace_event
 from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.messages import (
+    Again,
     ClientConnected,
     CloseClient,
+    PassClient,
     PauseClient,
     ResumeClient,
     SendClient,
@@ -39,10 +43,19 @@ from cluster.messages import (
 )
 from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import CLOSED, MqttSettings
+from cluster.mqtt.moving import StateCodec
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Acknowledged, Bye, ClientFrame, Move, ServerFrame, Welcome
+from cluster.wire.frames import Acknowledged, Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
+
+
+class Arrival(NamedTuple):
+    """What a connection needs, beside its protocol state, to continue at the connection point in `slot`."""
+
+    slot: int
+    login: MovedLogin
+    session: bytes
 
 
 class MqttClients:
@@ -87,6 +100,9 @@ class MqttClients:
         )
         self._topics = KnownTopics()
         self.payloads = payloads
+        self.codec = StateCodec(self._settings, self._topics, payloads)
+        self.arrivals: dict[MqttEndpoint, Arrival] = {}
+        """The connections that have moved here, until they have their sessions (`migration/arrivals.py`)."""
         self.clients: dict[int, MqttEndpoint] = {}
         """Endpoints by connection number."""
         self.pending: dict[int, MqttEndpoint] = {}
@@ -101,12 +117,27 @@ class MqttClients:
         endpoint = self.clients[number] = MqttEndpoint(self, event, protocol)
         return endpoint
 
+    def adopt(self, event: ClientConnected) -> None:
+        """Continue a connection whose socket has been passed here."""
+        protocol, arrival = self.codec.decode(event.state)
+        protocol.hold(False)
+        self.arrive(event, protocol, arrival).connection.is_passable = arrival.slot == self.forwarded.membership.slot
+
+    def arrive(self, event: ClientConnected, protocol: MqttConnection, arrival: Arrival) -> MqttEndpoint:
+        """Give a connection a new endpoint and record, with which it waits for its session."""
+        endpoint = MqttEndpoint(self, event, protocol)
+        self.clients[event.connection] = self.connections.sockets[event.connection] = endpoint
+        self.connections.add(endpoint.connection)
+        self.arrivals[endpoint] = arrival
+        self.out.append(Again())
+        return endpoint
+
     def flush(self) -> None:
         """Flush all pending endpoints, including those that become pending as a result."""
         while self.pending:
             pending, self.pending = self.pending, {}
             for number, endpoint in pending.items():
-                if number in self.clients:
+                if self.clients.get(number) is endpoint:
                     self._sweep.wake(number)
                     endpoint.flush()
 
@@ -141,6 +172,7 @@ class MqttEndpoint(SocketEndpoint):
         If the client is forwarded to another connection point, the record is closed, but it still holds the login.
         """
         self.connection.is_mqtt = self.connection.is_translated = True
+        self.connection.is_pinned = event.is_pinned
         self._home: HomeChannel | None = None
         self._home_heard_ms = 0
         self._is_paused = self._is_disconnected = self._sent_goodbye = False
@@ -192,9 +224,30 @@ class MqttEndpoint(SocketEndpoint):
             self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
         return bool(data)
 
+    def _relocate(self, slot: int, session: bytes = b"") -> None:
+        """End this endpoint, and let the connection continue at a connection point, which may be this one."""
+        owner, former, protocol = self._owner, self.connection, self._protocol
+        self._write()  # a quiet connection has no frames that matter
+        arrival = Arrival(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
+        owner.clients.pop(self._number, None)
+        if self._home is None:
+            order = PassClient(self._number, slot, owner.codec.encode((protocol, arrival), protocol.payloads))
+            owner.connections.sockets[self._number] = PassedEndpoint(owner.out, order)
+            return
+        self._home.close()
+        origin = former.address, former.certificate_name, "mqtt", former.listener, former.is_pinned
+        endpoint = owner.arrive(ClientConnected(self._number, *origin), protocol, arrival)
+        endpoint.connection.is_passable = former.is_passable
+        endpoint._is_reading, endpoint._is_disconnected = self._is_reading, self._is_disconnected
+        if self._is_disconnected:
+            del owner.connections.sockets[self._number]
+
     def _translate(self, frame: ServerFrame) -> None:
+        if type(frame) is Relocate:
+            self._relocate(frame.slot, frame.session)
+            return
         self._link.now_us = self._owner.clock.time_us
-        if type(frame) is Welcome:
+        if type(frame) is Welcome and not self._protocol.login.is_in:
             self._protocol.check_will(
                 partial(self.connection.permission.published, payloads=self._owner.payloads, is_mqtt=True)
             )
@@ -202,10 +255,13 @@ class MqttEndpoint(SocketEndpoint):
         self._owner.pending[self._number] = self
 
     def close(self) -> None:
-        """Close the socket, or start forwarding if the login has found the session at another connection point."""
+        """Close the socket, or pass or forward it if the login has found the session at another connection point."""
         owner, home, hello = self._owner, self.connection.home, self._protocol.login.hello
         if home is None or hello is None or self._link.is_over:
             self._close_socket()
+            return
+        if self.connection.is_passable and not self._is_disconnected and owner.forwarded.membership.is_beside(home):
+            self._relocate(home)
             return
         self._home = HomeChannel(owner.forwarded, self, home)
         self._home_heard_ms = owner.clock.now_ms
@@ -220,6 +276,14 @@ class MqttEndpoint(SocketEndpoint):
         if self._is_disconnected and self.connection.home is None:  # otherwise its packets have yet to be forwarded
             self._owner.clients.pop(self._number, None)
         return () if self.connection.session is None else self._protocol.login.will_frames()
+
+    @property
+    def mqtt(self) -> MqttConnection:
+        return self._protocol
+
+    @property
+    def is_ending(self) -> bool:
+        return self._is_disconnected or self._link.is_over or self._protocol.is_leaving
 
     @property
     def discards_durable_session(self) -> bool:
@@ -239,6 +303,8 @@ class MqttEndpoint(SocketEndpoint):
             self._sent_goodbye = True
 
     def move(self, addresses: list[str]) -> None:
+        if not self.is_ending:
+            self._link.to_broker.append(HoldWill())
         self._translate(Move(addresses))
 
     def lose_home(self, reason: str) -> None:

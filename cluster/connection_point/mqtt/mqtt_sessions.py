@@ -140,7 +140,8 @@ class MqttSessions:
         if state is None or state.will is None or durable.window or not self._is_serving:
             return
         away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
-        if not state.will_delay_s or away_ms > 1000 * state.will_delay_s + TICK_MS:
+        delay_s = max(state.will_delay_s, state.will_hold_s)
+        if not delay_s or away_ms > 1000 * delay_s + TICK_MS:
             self.publish_will(self._table.sessions[durable.number])
 
     def publish_will(self, session: Session) -> None:

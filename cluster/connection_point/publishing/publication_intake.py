@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import struct
 from bisect import insort
+from collections import deque
 from collections.abc import Iterable
 from functools import partial
 
@@ -66,6 +67,8 @@ REPORT_EVERY = 64
 
 Renewals are staggered between clients, so devices that started together are not all renewed at once.
 """
+TIMED_MAX = 4096
+"""The most acknowledgements per round whose latency is measured."""
 
 _pack_length = struct.Struct("<I").pack
 
@@ -110,6 +113,8 @@ class PublicationIntake:
         self._validity = validity
         self.credit = PublisherCredit(config, clock, table, counters)
         self.outcomes = OutcomeCounters(self._counters)
+        self.acknowledged_us: deque[int] = deque(maxlen=TIMED_MAX)
+        """The arrival times of the MQTT messages that were just acknowledged. `metrics/waits.py` drains it."""
         self._deferred: dict[int, Session] = {}
         """Sessions, by key, whose acknowledgements are sent on the next Tick."""
         self._durable: dict[int, Session] = {}
@@ -217,6 +222,7 @@ class PublicationIntake:
         taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
         self._counters["accepted"] += count
+        self._counters["mqtt_messages"] += publications.is_mqtt
         session.traffic.published += count
         # A split message is retained whole, under the sequence of its last reading.
         if frame.valid_for_ms and split:
@@ -264,6 +270,7 @@ class PublicationIntake:
         own.unacknowledged.append(taken)
         self._recent.accepted.append(run)
         self._counters["accepted"] += 1
+        self._counters["mqtt_messages"] += 1
         session.traffic.published += 1
         self._forwarder.publish(session.access_point, taken)
 
@@ -431,6 +438,8 @@ class PublicationIntake:
                 own.flight_bytes -= size
                 own.unreported_bytes += size
                 credit.pool_bytes -= size
+                if own.awaited > own.reported and own.is_mqtt:
+                    self.acknowledged_us.append(run.time_us)
             # Failures, and acknowledgements that an application waits for, are reported at once. Any other report only
             # returns credit, and is put off for as long as the module's docstring describes.
             if rejected or (own.not_kept and own.not_kept[0][0] <= upto) or own.refused.reasons:
@@ -495,6 +504,11 @@ class PublicationIntake:
     def report_deferred(self, session: Session) -> None:
         """Send a session's deferred acknowledgements before its connection is closed."""
         if session.key in self._deferred:
+            self._report(session, [], [])
+
+    def report_acknowledged(self, session: Session) -> None:
+        """Send all of a session's acknowledgements, including those that would only return credit."""
+        if session.publications.acknowledged > session.publications.reported:
             self._report(session, [], [])
 
     def tick(self, former_ms: int) -> None:

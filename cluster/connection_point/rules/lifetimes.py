@@ -60,6 +60,13 @@ class Lifetimes:
         self._schedule(lifetime, lifetime.end_us)
         return text
 
+    def continued(self, session: Session, number: int, text: str) -> str:
+        """Return the text with which a subscription keeps its lifetime elsewhere, or "" if that is over."""
+        lifetime = self._get(session, number)
+        if lifetime is None:
+            return text
+        return "" if lifetime.is_over else text if read_lifetime(text)[1] else with_start(text, lifetime.start_us)
+
     def close(self, session: Session, number: int) -> None:
         if self._get(session, number) is not None:
             del self._by_session[session.key][number]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from cluster.messages import CONNECTION_POINT, Peer
 from cluster.view import View
 
 
@@ -22,3 +23,15 @@ class Membership:
     """The cluster's id, which arrives with the permission to serve clients."""
     lineage: str = ""
     """`Welcome.lineage`, which arrives with the id."""
+
+    @property
+    def others(self) -> list[int]:
+        """The slots of the other connection points."""
+        return [] if self.view is None else [slot for slot in self.view.connection_points if slot != self.slot]
+
+    def is_beside(self, slot: int) -> bool:
+        """Return whether the connection point in `slot` runs on this machine."""
+        if self.view is None:
+            return False
+        own, other = (self.view.member(Peer(CONNECTION_POINT, one)) for one in (self.slot, slot))
+        return own is not None and other is not None and own.host == other.host

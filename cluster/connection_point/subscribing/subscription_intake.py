@@ -283,7 +283,7 @@ class SubscriptionIntake:
 
     def _withdraw(self, session: Session, number: int, refusal: frames.Refused) -> bool:
         """Close a new subscription, and then refuse its request. Return False if its session must not change now."""
-        if session.durable is not None and self._client_departure.session_sender.underway:
+        if self._client_departure.session_sender.moves(session):
             return False
         self.unsubscribe(session, frames.Unsubscribe(refusal.request, number))
         self._changes.in_flight[session.subscriptions.closing[number]].refusal = refusal

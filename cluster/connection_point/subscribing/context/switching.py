@@ -211,7 +211,7 @@ class ContextSwitching:
         """
         session = requests.session
         # While a durable session migrates, the source and the destination must keep the same context.
-        is_moving = session.durable is not None and self._client_departure.session_sender.underway
+        is_moving = self._client_departure.session_sender.moves(session)
         spent = 0
         while spent < TURN_US and not is_moving:
             cost = next(requests.steps, None)

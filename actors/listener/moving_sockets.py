@@ -1,0 +1,110 @@
+"""Takes a moving client's socket out of one event loop, and puts it into that of another connection point."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+from actors.listener.client_socket import ClientSocket
+from actors.listener.gathering import Gathering
+from actors.listener.siblings import Siblings
+from actors.listener.socket_passing import PATIENCE_S, RETRY_S, PassedSocket, SocketPassing
+from cluster.messages import PassClient
+
+log = logging.getLogger("kittiwake")
+
+DIVERT_S = 10.0
+"""How long new connections are diverted after clients were disconnected for a move."""
+WARN_EVERY_S = 10.0
+
+
+class MovingSockets:
+    """Executes PassClient and DivertClients. `attach` hands an arriving socket to the event loop."""
+
+    def __init__(
+        self,
+        siblings: Siblings,
+        slot: int,
+        incarnation: int,
+        gathering: Gathering,
+        attach: Callable[[socket.socket, PassedSocket], Awaitable[None]],
+    ) -> None:
+        self._passing = SocketPassing(siblings, slot, incarnation, lambda *one: self._start(self._adopt(*one)))
+        self._gathering = gathering
+        self._attach = attach
+        self._loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._leaving: dict[int, PassedSocket] = {}
+        self.is_serving = asyncio.Event()
+        """Sockets wait for this. Until the users are known, a login would be granted every permission."""
+        self._diverted: list[int] = []
+        """The slots that get the next new connections."""
+        self._divert_until_s = self._warn_after_s = 0.0
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.add(task := self._loop.create_task(work))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _adopt(self, client: socket.socket, passed: PassedSocket) -> None:
+        await self.is_serving.wait()
+        client.setblocking(False)
+        with contextlib.suppress(OSError):  # the client has already disconnected
+            await self._attach(client, passed)
+
+    def pass_on(self, client: ClientSocket, order: PassClient) -> None:
+        """Start passing a paused socket, or add bytes that were read from it just before."""
+        if order.connection in self._leaving:
+            self._leaving[order.connection].unread += order.unread
+            return
+        passed = PassedSocket(client.port, client.proxied, client.is_pinned, order.state, order.unread)
+        self._leaving[order.connection] = passed
+        self._start(self._leave(client, order.slot, passed))
+
+    async def _leave(self, client: ClientSocket, slot: int, passed: PassedSocket) -> None:
+        self._gathering.closed(client.number)  # the state machine returns a delayed read to `pass_on`
+        until_s = self._loop.time() + PATIENCE_S
+        while client.has_unwritten and self._loop.time() < until_s:
+            await asyncio.sleep(RETRY_S)
+        del self._leaving[client.number]
+        passed.has_returned = client.has_unwritten
+        try:
+            taken = client.detach()
+        except OSError as error:
+            self._warn(slot, error)
+            return
+        if passed.has_returned or not await self._send(slot, taken, passed):
+            passed.has_returned = True
+            await self._adopt(taken, passed)
+
+    async def _send(self, slot: int, client: socket.socket, passed: PassedSocket) -> bool:
+        try:
+            await self._passing.send(slot, client, passed)
+        except OSError as error:
+            self._warn(slot, error)
+            return False
+        client.close()
+        return True
+
+    def _warn(self, slot: int, error: OSError) -> None:
+        if self._loop.time() >= self._warn_after_s:
+            self._warn_after_s = self._loop.time() + WARN_EVERY_S
+            log.warning("sockets cannot be passed to connection point %d: %s", slot, str(error) or "it is not reading")
+
+    def divert(self, slot: int, count: int) -> None:
+        earlier = self._diverted if self._loop.time() < self._divert_until_s else []
+        self._diverted, self._divert_until_s = earlier + [slot] * count, self._loop.time() + DIVERT_S
+
+    async def diverts(self, accepted: socket.socket, passed: PassedSocket) -> bool:
+        """Pass a new MQTT connection on before its TLS handshake, if that is wanted. Return whether it has left."""
+        if not self._diverted or self._loop.time() >= self._divert_until_s or passed.is_pinned or not passed.port[0]:
+            return False
+        return await self._send(self._diverted.pop(), accepted, passed)
+
+    def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        self._passing.close()

@@ -1,0 +1,135 @@
+"""Passes client sockets between the connection points of one machine, over Unix sockets (SCM_RIGHTS).
+
+A message carries two descriptors: the socket, and a file in memory with its state, which can thus have any size. The
+state is signed with the cluster's secret, and both sides check that the other process has the same user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hmac
+import logging
+import os
+import socket
+import struct
+from collections.abc import Callable
+
+import msgspec
+
+from actors.listener.siblings import Siblings
+from cluster.wire.proxy_header import ProxyHeader
+
+log = logging.getLogger("kittiwake")
+
+PATIENCE_S, RETRY_S = 10.0, 0.02
+"""How long a socket waits for its client to read, or for the other process, and how often it looks."""
+PER_TURN = 64
+_CREDENTIALS = struct.Struct("iII")
+
+
+class PassedSocket(msgspec.Struct, array_like=True):
+    """What travels with a socket."""
+
+    port: tuple[str, str]
+    """The protocol and the listener that accepted it."""
+    proxied: ProxyHeader
+    is_pinned: bool = False
+    state: bytes = b""
+    unread: bytes = b""
+    has_returned: bool = False
+    """Whether passing has failed, so that the sender keeps the socket."""
+
+
+class SocketPassing:
+    """One connection point's end. Calls `adopt` with each socket that arrives. The constructor raises OSError."""
+
+    def __init__(
+        self, siblings: Siblings, slot: int, incarnation: int, adopt: Callable[[socket.socket, PassedSocket], None]
+    ) -> None:
+        self._siblings = siblings
+        self._adopt = adopt
+        self._loop = asyncio.get_running_loop()
+        self._outgoing: dict[int, socket.socket] = {}
+        self._listener = siblings.announce(f"slot {slot}", incarnation)
+        self._listener.listen()
+        self._listener.setblocking(False)
+        self._read = {self._listener}
+        self._loop.add_reader(self._listener, self._accept)
+
+    async def send(self, slot: int, client: socket.socket, passed: PassedSocket) -> None:
+        """Send a copy of a socket. Raises OSError."""
+        data = msgspec.msgpack.encode(passed)
+        async with asyncio.timeout(PATIENCE_S):
+            while not self._try_send(slot, client, data):
+                await asyncio.sleep(RETRY_S)
+
+    def _try_send(self, slot: int, client: socket.socket, data: bytes) -> bool:
+        if slot not in self._outgoing:
+            self._outgoing[slot] = self._connect(slot)
+        with open(os.memfd_create("client"), "wb") as file:
+            file.write(data)
+            file.flush()
+            try:
+                socket.send_fds(self._outgoing[slot], [self._siblings.sign(data)], [file.fileno(), client.fileno()])
+            except BlockingIOError:
+                return False
+            except ConnectionError:  # the process has been replaced
+                self._outgoing.pop(slot).close()
+                return False
+        return True
+
+    def _connect(self, slot: int) -> socket.socket:
+        for name in self._siblings.names_of(f"slot {slot}"):
+            other = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            if not other.connect_ex(name) and _has_same_user(other):
+                return other
+            other.close()
+        raise ConnectionRefusedError("it does not run on this machine under the same user")
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            other, _ = self._listener.accept()
+            if not _has_same_user(other):
+                other.close()
+                return
+            other.setblocking(False)
+            self._read.add(other)
+            self._loop.add_reader(other, self._receive, other)
+
+    def _receive(self, other: socket.socket) -> None:
+        for _ in range(PER_TURN):
+            try:
+                signature, descriptors, _, _ = socket.recv_fds(other, 64, 2)
+            except BlockingIOError:
+                return
+            except OSError:
+                signature, descriptors = b"", []
+            if not signature:
+                self._stop_reading(other)
+                return
+            data = os.pread(descriptors[0], os.fstat(descriptors[0]).st_size, 0) if len(descriptors) == 2 else b""
+            if hmac.compare_digest(signature, self._siblings.sign(data)):
+                client = socket.socket(fileno=descriptors.pop())
+                client.set_inheritable(False)
+                self._adopt(client, msgspec.msgpack.decode(data, type=PassedSocket))
+            else:
+                log.error("a client was disconnected in a move: no file descriptor is free, or the sender is foreign")
+            for descriptor in descriptors:
+                os.close(descriptor)
+
+    def _stop_reading(self, other: socket.socket) -> None:
+        self._loop.remove_reader(other)
+        self._read.remove(other)
+        other.close()
+
+    def close(self) -> None:
+        for other in list(self._read):
+            self._stop_reading(other)
+        while self._outgoing:
+            self._outgoing.popitem()[1].close()
+
+
+def _has_same_user(other: socket.socket) -> bool:
+    _, user, _ = _CREDENTIALS.unpack(other.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+    return bool(user == os.geteuid())

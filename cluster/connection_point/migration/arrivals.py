@@ -1,0 +1,174 @@
+"""Continues the MQTT connections that other connection points have released (`release.py`).
+
+A connection waits here until its session is here too. A persistent session arrives by itself (`session_receiver.py`).
+A clean one is opened in advance, on a stand-in connection (`connection_sender.py`). A connection that is passed during
+its login, because its session is here, just continues the login.
+
+If the session does not come, or the client has connected again meanwhile, the connection is closed and its will held.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from cluster.connection_point.clients.endpoint import ClientEndpoint
+from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.migration.connection_sender import CleanSession, Offer
+from cluster.connection_point.migration.overlap import Overlap
+from cluster.connection_point.migration.release import STEP_MS
+from cluster.connection_point.mqtt.mqtt_clients import Arrival, MqttEndpoint
+from cluster.connection_point.parts import Parts
+from cluster.connection_point.records import Connection, Refusal, Session
+from cluster.connection_point.rules.session_rules import REMEMBERED_MS, ComingState
+from cluster.messages.handover import AboutOffer, OfferClient
+from cluster.messages.ids import SESSION_MASK
+from cluster.wire.frames import Done, Refused, ServerFrame
+
+BUFFERED_BYTES = 256 << 20
+"""The notifications that all stand-ins together may buffer. Beyond that, moves are cancelled."""
+
+
+class _StandIn(ClientEndpoint):
+    """The endpoint of a clean session whose socket has not arrived."""
+
+    def __init__(self, unanswered: int) -> None:
+        self.unanswered = unanswered
+        self.has_failed = self.is_reported = False
+
+    def send(self, frame: ServerFrame) -> None:
+        self.unanswered -= isinstance(frame, Done)
+        self.has_failed |= isinstance(frame, Refused)
+
+    def close(self) -> None:
+        self.has_failed = True
+
+
+class Arrivals:
+    """The taker's side of the moves of MQTT connections.
+
+    Args:
+        waiting: The connections that have arrived, which `MqttClients` adds.
+        new_number: Returns a number for a connection without a socket.
+    """
+
+    def __init__(
+        self, parts: Parts, turns: Turns, waiting: dict[MqttEndpoint, Arrival], new_number: Callable[[], int]
+    ) -> None:
+        self._parts = parts
+        self._table = parts.table
+        self._turns = turns
+        self._waiting = waiting
+        self._new_number = new_number
+        self.stand_ins: dict[tuple[int, int], tuple[Connection, _StandIn]] = {}
+        """By the giver's slot and its number for the move."""
+        self._arrived: list[Session] = []
+        """The clean sessions that still skip what their giver had received."""
+        parts.channel.on_restart.append(self._giver_restarted)
+
+    def offered(self, giver: int, message: OfferClient) -> None:
+        """Open the session that a giver offers, or close it because the offer is withdrawn."""
+        parts, key = self._parts, (giver, message.number)
+        if not message.offer:
+            self._close(key)
+            return
+        offer = msgspec.msgpack.decode(message.offer, type=Offer)
+        stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
+        connection = parts.connections.new(self._new_number(), stand_in)
+        connection.is_mqtt = connection.is_translated = connection.is_relocating = True
+        self.stand_ins[key] = connection, stand_in
+        if parts.login.is_closed or not parts.availability.may_serve or hello.client_id in self._table.by_client_id:
+            self._close(key)
+            return
+        try:
+            offer.login.apply(connection, parts.gate, parts.clock)
+        except Refusal:
+            self._close(key)
+            return
+        parts.connections.add(connection)
+        session = parts.login.attach(connection, hello)
+        session.greeting, session.overlap, session.rules.coming = (False, []), Overlap(is_taker=True), ComingState()
+        self._turns.submit(connection, offer.subscriptions)
+
+    def _close(self, key: tuple[int, int]) -> None:
+        if key in self.stand_ins:
+            connection, _ = self.stand_ins.pop(key)
+            if connection.session is not None:
+                self._parts.connections.remove(connection)
+            self._parts.channel.send(key[0], AboutOffer(key[1], False))
+
+    def _giver_restarted(self, slot: int) -> None:
+        for key in [key for key in self.stand_ins if key[0] == slot]:
+            connection, _ = self.stand_ins.pop(key)  # the new process has its own numbers, and gets no reply
+            if connection.session is not None:
+                self._parts.connections.remove(connection)
+
+    def step(self) -> None:
+        """Join the waiting connections to their sessions, and answer the givers."""
+        parts, buffered = self._parts, 0
+        for endpoint, arrival in list(self._waiting.items()) if parts.availability.may_serve else ():
+            try:
+                if endpoint.connection.number in self._table.connections and not self._join(endpoint, arrival):
+                    continue
+            except Refusal as refusal:
+                parts.connections.refuse(endpoint.connection, refusal.bye)
+            del self._waiting[endpoint]
+        for key, (connection, stand_in) in list(self.stand_ins.items()):
+            if connection.session is not None and connection.session.overlap is not None:
+                buffered += connection.session.overlap.buffered_bytes
+            is_late = parts.clock.now_ms - connection.since_ms > 2 * STEP_MS
+            if stand_in.has_failed or is_late or buffered > BUFFERED_BYTES:
+                self._close(key)
+            elif not stand_in.unanswered and not stand_in.is_reported:
+                stand_in.is_reported = True
+                parts.channel.send(key[0], AboutOffer(key[1], True))
+
+    def _join(self, endpoint: MqttEndpoint, arrival: Arrival) -> bool:
+        """Continue or close a connection. Return False if it must wait. Raises Refusal."""
+        parts, connection, hello = self._parts, endpoint.connection, arrival.login.hello
+        login, durable = endpoint.mqtt.login, parts.resident_sessions.find(hello.client_id)
+        is_expected = arrival.slot == parts.membership.slot and parts.clock.now_ms - connection.since_ms <= STEP_MS
+        if login.is_in and hello.durable and is_expected and (durable is None or durable.frozen_to is not None):
+            return False
+        arrival.login.apply(connection, parts.gate, parts.clock)
+        if not login.is_in:
+            parts.login.enter(connection, hello)
+        elif not is_expected or parts.login.stops:
+            parts.release.disconnect(connection)
+        elif not hello.durable:
+            self._join_clean(endpoint, msgspec.msgpack.decode(arrival.session, type=CleanSession))
+        elif durable is None or durable.instance != hello.instance or hello.client_id in self._table.by_client_id:
+            raise Refusal("taken_over", f"client id {hello.client_id!r} has connected again")
+        else:
+            connection.is_relocating = True
+            session = parts.login.attach(connection, msgspec.structs.replace(hello, session=durable.name))
+            connection.is_relocating, session.ends_with_connection = False, login.goodbye().end_session
+        return True
+
+    def _join_clean(self, endpoint: MqttEndpoint, state: CleanSession) -> None:
+        parts, connection = self._parts, endpoint.connection
+        former, _ = self.stand_ins.get(state.offer, (None, None))
+        session = None if former is None else former.session
+        if former is None or session is None or session.overlap is None or session.client_id != connection.client_id:
+            parts.release.disconnect(connection)
+            return
+        connection.session, connection.counted, former.session, former.counted = session, former.counted, None, ""
+        session.connection, session.greeting, session.has_arrived = connection.number, None, True
+        parts.connections.remove(former)
+        parts.connections.traces.attach(connection)
+        self._close(state.offer)
+        parts.sessions.welcome(session, False, [])
+        for chunk in filter(len, [*state.unsent, *session.overlap.take_over(state.marks)]):
+            session.outbox.push(chunk)
+        session.rules.coming = ComingState(state.rules)
+        parts.fold_moves.move_over(session, is_whole=True)
+        self._table.touched[session.key & SESSION_MASK] = session
+        self._arrived.append(session)
+
+    def expire_marks(self, now_ms: int) -> None:
+        """Stop looking for duplicates in the sessions that arrived long ago."""
+        for session in self._arrived:
+            if session.overlap is not None and session.overlap.marks.over(now_ms, REMEMBERED_MS):
+                session.overlap, session.has_arrived = None, False
+        self._arrived = [session for session in self._arrived if session.has_arrived]

@@ -1,0 +1,153 @@
+"""Starts the moves of clients: those chosen to even out the load, the forwarded ones, and those of a departure.
+
+session                     moved by
+durable, persistent MQTT    `session_sender.py`
+clean MQTT                  `connection_sender.py`
+other SDK clients           themselves, when `client_departure.py` asks them to
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.connection_sender import ConnectionSender, is_live
+from cluster.connection_point.migration.release import STEP_MS, Release
+from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.rules.conditions.divisions import Divisions
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import DivertClients
+
+UNNOTICED, RESUMES, RECONNECTS = range(3)
+"""What a move means to a client: nothing, a reconnect to its session, or a reconnect without one."""
+BATCH = 250
+FORWARDED_MS = 1000
+"""How long a client is forwarded before its session follows. A device that only reports and sleeps is gone by then."""
+SPARED_MS = 600_000
+"""How long a client that returns here after a disconnect is not disconnected again for the sake of balance."""
+
+
+class ClientMoves:
+    """Decides whether and how a client can move."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        journal: Journal,
+        divisions: Divisions,
+        departure: ClientDeparture,
+        release: Release,
+        connection_sender: ConnectionSender,
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._journal = journal
+        self._divisions = divisions
+        self._departure = departure
+        self._release = release
+        self._durable = departure.session_sender
+        self._clean = connection_sender
+        self._disconnected: dict[str, int] = {}
+        """When each client was last disconnected for the sake of balance, oldest first."""
+        self._tried_ms: dict[int, int] = {}
+        """When the departure first tried to move each clean MQTT session, by connection number."""
+        self._turn = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether no batch of moves can start now."""
+        is_moving = self._durable.underway or bool(self._clean.moves) or self._departure.moving is not None
+        return is_moving or self._membership.recovering or bool(self._journal.waits_for)
+
+    def _connection(self, session: Session) -> Connection | None:
+        return None if session.connection is None else self._table.connections[session.connection]
+
+    def disruption(self, session: Session, slot: int) -> int | None:
+        """Return what a move to this connection point means to a session's client, or None if it must not move."""
+        connection, durable = self._connection(session), session.durable
+        if session.greeting is not None or session.was_asked_to_move or session.rules.coming is not None:
+            return None
+        if durable is not None and not self._durable.can_move(session):
+            return None
+        if session.is_condition:
+            is_dividing = session.client_id in self._divisions.underway or self._divisions.listed(session) is None
+            return None if is_dividing else UNNOTICED
+        if connection is None:  # a client with a held will is about to return
+            return None if session.as_durable.will_hold_s else UNNOTICED
+        if connection.full_ms is not None or (durable is None and not is_live(session)):
+            return None
+        if not connection.is_mqtt and durable is None:
+            return None if session.subscriptions.replays else UNNOTICED  # a rule with `warm` would restart
+        if self._release.can_follow(connection, slot):
+            return UNNOTICED
+        if connection.forwarded_by is not None or session.client_id in self._disconnected:
+            return None
+        if not connection.is_mqtt:  # it must not end up forwarded for good
+            return RESUMES if connection.is_passable and self._membership.is_beside(slot) else None
+        if connection.is_pinned or session.ends_with_connection:  # it would return here, or lose its subscriptions
+            return None
+        return RESUMES if durable is not None else None if session.subscriptions.held else RECONNECTS
+
+    def move(self, sessions: Sequence[Session], slot: int, address: str) -> None:
+        """Start moving sessions that have a `disruption`. `address` is where SDK clients reach the taker, or ""."""
+        returning = 0
+        for session in sessions:
+            connection = self._connection(session)
+            if connection is not None and self.disruption(session, slot) != UNNOTICED:
+                self._disconnected[session.client_id] = self._clock.now_ms
+                returning += connection.is_mqtt
+            if connection is None or session.durable is not None:
+                self._durable.move(session, slot, address)
+            elif connection.is_mqtt:
+                self._clean.begin(connection, session, slot)
+            elif address:
+                self._departure.ask(session, address)
+        if returning and self._membership.is_beside(slot):
+            self._out.append(DivertClients(slot, returning))
+
+    def follow_sockets(self, forwarded: Iterable[Connection]) -> None:
+        """Move the sessions of forwarded MQTT clients to their sockets, because forwarding nearly doubles the work."""
+        now_ms, left = self._clock.now_ms, 0 if self.is_busy else 4 * BATCH
+        for connection in forwarded:
+            session, slot = connection.session, connection.forwarded_by
+            if not left or now_ms - connection.since_ms < FORWARDED_MS:
+                break
+            if session is not None and slot is not None and self.disruption(session, slot) == UNNOTICED:
+                self._durable.move(session, slot, "")
+                left -= 1
+
+    def tick(self) -> None:
+        """Move the next clean MQTT sessions of a departing connection point."""
+        now_ms = self._clock.now_ms
+        while self._disconnected and now_ms - self._disconnected[first := next(iter(self._disconnected))] > SPARED_MS:
+            del self._disconnected[first]
+        if not self._departure.is_leaving or self._membership.recovering:
+            self._tried_ms.clear()
+            return
+        moving = {move.connection.number for move in self._clean.moves.values()}
+        waiting = (
+            (one, one.session)
+            for one in self._table.connections.values()
+            if one.is_mqtt and one.session is not None and one.session.durable is None and one.number not in moving
+        )
+        for connection, session in list(islice(waiting, max(BATCH - len(moving), 0))):
+            takers = [slot for slot in self._membership.others if self._release.can_follow(connection, slot)]
+            is_late = now_ms - self._tried_ms.setdefault(connection.number, now_ms) > STEP_MS // 2
+            if session.greeting is not None:
+                pass
+            elif is_late or not takers:
+                self._clean.begin(connection, session, None)
+            elif is_live(session):
+                self._turn += 1
+                self._clean.begin(connection, session, takers[self._turn % len(takers)])
+        self._turn += not self._turn % 7  # or a batch could meet the same departing taker in every attempt

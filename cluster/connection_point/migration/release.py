@@ -1,0 +1,96 @@
+"""Separates an MQTT connection from its session, so that the connection can continue at another connection point.
+
+    Suspend     The connection handles no more of the client's packets, except for pings.
+    Suspended   Its requests are answered. Once its publications are acknowledged too, it is *quiet*: none is lost or
+                repeated, and none that follows can overtake them.
+    Relocate    The connection continues at the named connection point (`arrivals.py`).
+
+That is possible if the socket is there already, or is a plain TCP socket on the same machine. Any other client is
+disconnected once it is quiet, and its will is held.
+"""
+
+from __future__ import annotations
+
+from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.mqtt.held_wills import HeldWills
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.records import Connection
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.wire.frames import Bye, Move, Relocate, Subscribe, Suspend, Unsubscribe
+
+STEP_MS = 20_000
+"""How long one step of a move may take, before the move is cancelled or the client is disconnected."""
+
+
+def is_subscribing(connection: Connection) -> bool:
+    """Return whether an MQTT connection has a subscription change that waits."""
+    return any(isinstance(frame, Subscribe | Unsubscribe) for frame in connection.backlog)
+
+
+class Release:
+    """Suspends MQTT connections, and relocates or disconnects them."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        counters: Counters,
+        connections: Connections,
+        intake: PublicationIntake,
+        wills: HeldWills,
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._counters = counters
+        self._connections = connections
+        self._intake = intake
+        self._wills = wills
+
+    def can_follow(self, connection: Connection, slot: int) -> bool:
+        """Return whether the client stays connected if its session moves to this connection point."""
+        if connection.forwarded_by is not None:
+            return connection.is_mqtt and connection.forwarded_by == slot
+        return connection.is_mqtt and connection.is_passable and self._membership.is_beside(slot)
+
+    def suspend(self, connection: Connection) -> None:
+        if connection.suspended_ms is None:
+            connection.suspended_ms = self._clock.now_ms
+            connection.endpoint.send(Suspend(True))
+
+    def resume(self, connection: Connection) -> None:
+        if connection.suspended_ms is not None:
+            connection.suspended_ms, connection.is_suspended = None, False
+            connection.endpoint.send(Suspend(False))
+
+    def make_quiet(self, connection: Connection) -> bool:
+        """Suspend a connection, and return whether it is quiet. One that cannot become quiet is disconnected."""
+        self.suspend(connection)
+        assert connection.session is not None, "a move before the login"
+        if self._clock.now_ms - (connection.suspended_ms or self._clock.now_ms) > STEP_MS:
+            self.disconnect(connection)
+        elif connection.endpoint.is_ending:  # its last packets decide about the will
+            connection.endpoint.send(Suspend(False))
+        else:
+            return connection.is_suspended and not connection.session.publications.unacknowledged
+        return False
+
+    def relocate(self, connection: Connection, slot: int, state: bytes = b"") -> None:
+        """Let a quiet connection continue at another connection point."""
+        session = connection.session
+        assert session is not None, "a move before the login"
+        if session.durable is not None:  # the session may arrive before the socket
+            self._wills.hold(connection, STEP_MS // 1000)
+        self._intake.report_acknowledged(session)
+        connection.is_relocating = True
+        self._connections.remove(connection, "moved", f"continues at connection point {slot}")
+        connection.endpoint.send(Relocate(slot, state))
+
+    def disconnect(self, connection: Connection) -> None:
+        """Make an MQTT client reconnect, and hold its will meanwhile."""
+        self._counters["clients_disconnected_to_move"] += 1
+        self._wills.hold(connection)
+        if connection.session is not None and connection.session.greeting is None:
+            connection.endpoint.send(Move([]))
+        self._connections.refuse(connection, Bye("redirect", "the client moves to another connection point"))
