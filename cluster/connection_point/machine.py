@@ -371,6 +371,7 @@ class ConnectionPoint:
         parts.durable_sessions.tick()
         parts.client_departure.tick()
         parts.client_moves.tick()
+        parts.shedding.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
 
@@ -477,6 +478,7 @@ class ConnectionPoint:
             or parts.filter_work.is_throttling
             or parts.filter_checker.has_waiting
             or parts.interest.has_backlog
+            or parts.shedding.request is not None
             or parts.session_sender.underway
         )
 

@@ -30,6 +30,7 @@ from cluster.connection_point.migration.fold_moves import FoldMoves
 from cluster.connection_point.migration.release import Release
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
+from cluster.connection_point.migration.shedding import Shedding
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
@@ -282,6 +283,7 @@ class Parts:
         sender = ConnectionSender(clock, membership, counters, channel, departure, release, folds.lifetimes)
         self.connection_sender, departure.has_duties = sender, lambda: wills.is_busy or bool(sender.moves)
         self.client_moves = ClientMoves(clock, membership, table, out, journal, divisions, departure, release, sender)
+        self.shedding = Shedding(clock, table, out, self.client_moves)
         self.session_receiver = SessionReceiver(
             clock=clock,
             membership=membership,

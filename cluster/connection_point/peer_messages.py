@@ -81,6 +81,7 @@ from cluster.messages.conditions import DividePart
 from cluster.messages.handover import AboutOffer, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
+from cluster.messages.rebalancing import ChooseClients, MeasureLoad, ShedClients
 from cluster.messages.relay import FindProgress, FoundProgress, SharedRuleSkipped
 from cluster.view import view_of
 from cluster.wire.frames import Bye
@@ -164,6 +165,8 @@ class PeerMessages:
             case DividePart():
                 if parts.login.takes_durable and not parts.session_sender.underway:
                     parts.divisions.begin(message)
+            case MeasureLoad() | ChooseClients() | ShedClients():
+                parts.shedding.take(message)
             case RetireDevice():
                 parts.retirement.retire_for_coordinator(message)
             case ConditionAnswer():
