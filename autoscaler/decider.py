@@ -40,7 +40,7 @@ from autoscaler.grid import Bounds, Grid, Ladder, grid_of
 from autoscaler.inputs.history import History
 from autoscaler.inputs.signals import LAYERS, Signals
 from autoscaler.periods import excluded, period_of
-from autoscaler.policy import ScalingPolicy, SplitMerge
+from autoscaler.policy import LayerPolicy, ScalingPolicy, Slo, SplitMerge
 from autoscaler.stages.burn import Level, Watch
 from autoscaler.stages.effectiveness import Effectiveness
 from autoscaler.stages.gates import cost_per_hour
@@ -49,8 +49,8 @@ from autoscaler.stages.layer import LayerMachine
 from autoscaler.stages.partitioning import Reshaping, ladder, needed_bounds, obstacle, steps_to, substitute
 from autoscaler.stages.rates import Peaks, Rise
 from autoscaler.stages.shortage import Shortage, count_unplaced
-from autoscaler.stages.triggers import Scene
-from cluster.messages import MATCHER
+from autoscaler.stages.triggers import Scene, incurable_causes
+from cluster.messages import CONNECTION_POINT, MATCHER
 
 HORIZON_S = 30.0
 """How far ahead to forecast the load until the duration of a resize has been measured."""
@@ -87,7 +87,7 @@ class Decider:
         self._history = History(policy.look_back_period_s, max(windows, default=0.0) + 1)
         self._watches = {one.name: Watch(one) for one in policy.slo}
         peaks = Peaks(policy.guards.hold_peaks_s)
-        layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
+        layers = _layers_of(policy)
         self._rise = Rise(policy.scale_down_window_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
         self._shortage = Shortage(layers, policy, self._rise) if grow else None
@@ -213,6 +213,7 @@ class Decider:
             mode=self.mode,
             held=held,
             notes=notes,
+            causes=incurable_causes(scene),
             rate=scene.rate,
             forecast_rate=ahead,
             **_of_levels(levels),
@@ -348,11 +349,26 @@ class Decider:
         )
 
 
+def _layers_of(policy: ScalingPolicy) -> dict[str, LayerPolicy]:
+    """Return the layers' policies. Connection points without an `slo` trigger get those of the other layers."""
+    layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
+    points = layers.get(CONNECTION_POINT)
+    if points is not None and not any(isinstance(one, Slo) for one in points.triggers):
+        shared = dict.fromkeys(one for layer in layers.values() for one in layer.triggers if isinstance(one, Slo))
+        layers[CONNECTION_POINT] = msgspec.structs.replace(points, triggers=(*points.triggers, *shared))
+    return layers
+
+
 def _of_levels(levels: Mapping[str, Level]) -> dict[str, Any]:
     burns = {name: {"fast": level.fast, "slow": level.slow} for name, level in levels.items()}
     return {
         "slo_left": {name: level.left for name, level in levels.items() if level.left is not None},
         "slo_ms": {name: level.value_ms for name, level in levels.items() if level.value_ms is not None},
+        "waits_ms": {
+            name: {wait: one.value_ms for wait, one in level.waits.items() if one.value_ms is not None}
+            for name, level in levels.items()
+            if level.waits
+        },
         "slo_burn": {
             name: {window: rate for window, rate in rates.items() if rate is not None} for name, rates in burns.items()
         },

@@ -102,6 +102,10 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     """The error budget burn rate per objective and window (`fast`, `slow`)."""
     slo_ms: dict[str, float] = {}
     """Per latency objective (SLO), the measured latency at its quantile, such as p99."""
+    waits_ms: dict[str, dict[str, float]] = {}
+    """The same for each wait of the objectives that cover several. `slo_ms` has the worst."""
+    causes: tuple[str, ...] = ()
+    """The causes of latency or overload that more slices would not remove."""
     cost_per_hour: float = 0.0
     target_cost_per_hour: float = 0.0
     currency: str = "EUR"
@@ -169,12 +173,6 @@ class Capacity(Protocol):
 
         The candidates are `grids` if given, and otherwise the sizes up to `limit`.
         """
-        ...
-
-    def can_help(
-        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Mapping[str, int]
-    ) -> bool | None:
-        """Return whether the layer has more capacity at the sizes `grown` than at `sizes`."""
         ...
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:

@@ -95,6 +95,10 @@ def _entry(entry: Entry, zone: ZoneInfo, whole: bool) -> list[str]:
     if not whole:
         return lines
     lines.append(f"  seen: {_seen(decision)}")
+    for name, waits in decision.waits_ms.items():
+        if waits:
+            lines.append(f"  {name}: " + ", ".join(f"{wait} {value:,.1f} ms" for wait, value in waits.items()))
+    lines += [f"  scaling cannot cure {cause}" for cause in decision.causes]
     lines += [f"  found: {note}" for note in decision.notes]
     for layer in decision.layers:
         lines += _layer(layer)

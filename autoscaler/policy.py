@@ -52,8 +52,9 @@ class BurnRates(Settings, frozen=True):
 class Objective(Settings, frozen=True):
     """A latency objective (SLO).
 
-    metric: `notification_delay_ms` runs from accepting a publication until it reaches the subscriber's connection
-    point. `subscribe_ack_ms` runs from receiving a subscription until acknowledging it.
+    metric: `notification_delay_ms` is the worst of three waits: from accepting a publication until it reaches the
+    subscriber's connection point, the time to PUBACK, and the age of connected subscribers' queues. `subscribe_ack_ms`
+    runs from receiving a subscription until acknowledging it.
     quantile, target: this fraction of the latencies in `window_s` should be at most `target` ms.
     budget: the fraction of latencies that may exceed the target. Defaults to 1 - quantile.
     name: the name by which `slo` triggers refer to this objective.
@@ -118,9 +119,9 @@ class Cost(Settings, frozen=True):
 class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
     """Resizes the layer to reach `target` utilisation when its busiest slice is outside `min` to `max`.
 
-    Connection points grow by one at a time, and only when even the least busy one is above `max`. Clients stay
-    connected where they are, so a new connection point only helps later clients. If conditions that are divided by key
-    cause a noticeable part of the load, the layer grows like any other, because their keys do move.
+    Connection points at most double in one step. None is added while one is empty, while their load stays uneven, or
+    while clients are being rebalanced and the mean is at most `max`. Conditions that are divided by key lift these
+    limits if they cause a noticeable part of the load.
 
     target: the desired fraction of time that a slice is busy.
     min: the utilisation below which the layer shrinks. Defaults to target * (1 - tolerance.down).
@@ -135,8 +136,9 @@ class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
 class Slo(Settings, frozen=True, tag_field="type", tag="slo"):
     """Adds a slice while the named objective's burn rate alert fires and this layer is the bottleneck.
 
-    The bottleneck is the busiest layer, or the one with the largest backlog. No layer with this trigger shrinks during
-    the alert.
+    The bottleneck is the busiest layer if that is 50 % busy, and otherwise the one with the largest backlog. A layer
+    that is under 25 % busy is never the bottleneck, and only such a layer may shrink during the alert. Connection
+    points without an `slo` trigger use those of the other layers.
 
     name: the name of an objective in the policy's `slo` list.
     """
@@ -190,7 +192,7 @@ class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
 class ConnectionCount(Settings, frozen=True, tag_field="type", tag="connections"):
     """A scaling trigger that sets the number of connection points from the number of connected clients.
 
-    The size is connected clients / target_per_replica. Existing clients do not move.
+    The size is connected clients / target_per_replica. No connection point is added while one is empty.
 
     target_per_replica: the desired number of clients per connection point.
     """

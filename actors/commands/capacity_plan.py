@@ -28,6 +28,7 @@ SUBSCRIPTIONS_EACH = 400_000
 @click.option("--subscriptions", type=click.IntRange(min=0), help="Total number of subscriptions.")
 @click.option("--notifications", type=click.FloatRange(min=0), help="Notifications per publication.")
 @click.option("--changes", type=click.FloatRange(min=0), default=0.0, help="Subscription changes per second.")
+@click.option("--mqtt-share", type=click.FloatRange(0, 1), help="Fraction of the messages that use MQTT.")
 @click.option(
     "--policy",
     "policy_path",
@@ -43,6 +44,7 @@ def plan(
     subscriptions: int | None,
     notifications: float | None,
     changes: float,
+    mqtt_share: float | None,
     policy_path: str | None,
     recording: str | None,
     as_json: bool,
@@ -51,6 +53,9 @@ def plan(
 
     The load comes from the --interest summary; --rate, --subscriptions and --notifications override its values. Without
     --on, the model uses costs measured on a reference machine, and the output notes this.
+
+    An MQTT message costs far more than one in an SDK client's batch. --mqtt-share defaults to the share in the
+    recording. Without either, the plan is for SDK clients, and its last line is for MQTT devices.
 
     \b
     kittiwake autoscaler plan --rate 20000 --subscriptions 1000000 --notifications 5
@@ -79,7 +84,10 @@ def plan(
         for at_s, signals in Recording(recording):
             capacity.observe(at_s, signals)
     policy = None if policy_path is None else load_policy(policy_path)
+    load = load._replace(mqtt_share=capacity.mqtt_share if mqtt_share is None else mqtt_share)
     document = planned(capacity.model, load, policy)
+    if mqtt_share is None and recording is None:
+        document["with_mqtt"] = planned(capacity.model, load._replace(mqtt_share=1.0), policy)
     click.echo(json.dumps(document, indent=2) if as_json else "\n".join(lines(document)))
 
 
@@ -163,4 +171,7 @@ def lines(document: dict[str, Any]) -> list[str]:
         learned.setdefault(one["confidence"], []).append(layer.replace("_", " ") + "s")
     for text, layers in learned.items():
         found.append(f"Learned{'' if len(learned) == 1 else ' of ' + ', '.join(layers)}: {text}.")
+    if "with_mqtt" in document:
+        reason = document["with_mqtt"]["layers"]["connection_point"]["reason"]
+        found.append(f"This is for SDK clients. Connection points for MQTT devices (--mqtt-share 1): {reason}.")
     return found

@@ -131,6 +131,9 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         while len(parts) > 1 and len(GAP.join(parts)) > width:
             parts.pop()
         lines.append([(GAP.join(parts), "")])
+        waits = {"PUBACK": measures.get("publish_ack_ms"), "queue age": measures.get("queue_age_ms")}
+        if parts := [f"{name} {_quantiles(one)}" for name, one in waits.items() if one and one["count"]]:
+            lines.append([(GAP.join(parts), "")])
     if grid := copied_grid(status):
         lines.append([(f"matchers: {grid_words(grid)}", "")])
     lines += [[_shared_process(slices, len(status["members"]))] for slices in shared_processes(status)]

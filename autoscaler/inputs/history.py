@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
-from cluster.messages import MATCHER
+from cluster.messages import CONNECTION_POINT, MATCHER
 
 FRESH: Final = 2
 """How many of the latest metrics intervals count as recent.
@@ -133,7 +133,7 @@ class History:
 
         Time that a slice spends waiting for a core counts as busy.
         """
-        shares = [one for layer in LAYERS for one in self._means(layer, lambda one: one.useful_share)[0]]
+        shares = [one for layer in LAYERS for one in self.shares(layer)]
         return sum(shares) if shares else None
 
     def nodes(self) -> tuple[NodeSignals, ...]:
@@ -146,10 +146,18 @@ class History:
         pairs = ((_node(one, rows), _node(one, rows[:FRESH])) for one in newest.values())
         return tuple(max(pair, key=lambda one: one.busy or 0.0) for pair in pairs)
 
-    def idlest(self, layer: str) -> float | None:
-        """Return the utilisation of the layer's least busy process, or None if no process reported."""
-        means, _ = self._means(layer, lambda one: one.useful_share)
-        return min(means, default=None)
+    def shares(self, layer: str) -> list[float]:
+        """Return the utilisation of each of the layer's processes that reported."""
+        return self._means(layer, lambda one: one.useful_share)[0]
+
+    def write_ms(self) -> float:
+        """Return the mean of each interval's longest disk write, at the connection point where it is highest."""
+        return max(self._means(CONNECTION_POINT, lambda one: one.write_ms)[0], default=0.0)
+
+    @property
+    def rebalancing(self) -> bool:
+        """Whether clients were being moved in the look-back period, so that its averages show an outdated spread."""
+        return any(one.signals.rebalancing for one in self._recent())
 
     def processed(self, layer: str) -> float | None:
         """Return a layer's throughput in publications per second, or None unless all its processes reported.

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from autoscaler.inputs.signals import LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
+from autoscaler.inputs.signals import LAYERS, OVERLOADED, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
 from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, rate
 from cluster.metrics.observed import Observed
@@ -41,8 +41,7 @@ class _Known:
     report: Report
     seen_ms: int
     signals: SliceSignals
-    delay: Histogram | None = None
-    subscribe_ack: Histogram | None = None
+    histograms: dict[str, Histogram | None]
     load: _Load | None = None
     fresh: bool = False
     """Whether the report arrived in the current interval."""
@@ -76,18 +75,25 @@ class Observer:
                 self._record(peer, one.incarnation, one.report, now_ms)
         slices = self._slices(observed, now_ms)
         serving = [known for peer, known in self._known.items() if peer.layer == CONNECTION_POINT]
+
+        def histogram(key: str) -> Histogram | None:
+            return added(known.histograms.get(key) for known in serving if known.fresh)
+
         signals = Signals(
             interval_s=interval_ms / 1000,
             epoch=observed.epoch,
             sizes=dict(observed.sizes),
             transition=observed.changing,
+            rebalancing=observed.rebalancing,
             placeable=placeable,
             cores=None if cores is None else sum(cores.values()),
             nodes=self._nodes(observed, slices, cores or {}),
             publications_per_s=_sum_of([one.publications_per_s for one in slices if one.layer == CONNECTION_POINT]),
             notifications_per_s=_sum_of([one.notifications_per_s for one in slices if one.layer == CONNECTION_POINT]),
-            delay=added(known.delay for known in serving if known.fresh),
-            subscribe_ack=added(known.subscribe_ack for known in serving if known.fresh),
+            delay=histogram("notification_delay"),
+            publish_ack=histogram("publish_ack"),
+            queue_age=histogram("queue_age"),
+            subscribe_ack=histogram("subscribe_ack"),
             placement_s=self._placement_s(observed),
             slices=slices,
             floor=observed.floor,
@@ -106,8 +112,7 @@ class Observer:
             report,
             now_ms,
             _signals_of(peer, earlier, report),
-            _difference(earlier, report, "notification_delay"),
-            _difference(earlier, report, "subscribe_ack"),
+            {key: _difference(earlier, report, key) for key in report.histograms},
             _load(earlier, report),
             fresh=True,
         )
@@ -131,6 +136,11 @@ class Observer:
                     partition=partitions.get(peer),
                 )
             )
+        # No slice of a saturated shared process is busy all the time, and yet its busiest one can take no more.
+        sharing = [one for one in slices if observed.slices[Peer(one.layer, one.slot)].in_process > 1]
+        if (total := sum(one.useful_share or 0.0 for one in sharing)) >= OVERLOADED:
+            busiest = max(sharing, key=lambda one: one.useful_share or 0.0)
+            slices[slices.index(busiest)] = msgspec.structs.replace(busiest, useful_share=min(total, 1.0))
         return tuple(slices)
 
     def _nodes(
@@ -181,6 +191,8 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
         subscriptions=counters.get("subscriptions") if peer.layer == MATCHER else None,
         changes_per_s=rate((earlier, report), "changes") if peer.layer == MATCHER else None,
         divided_per_s=rate((earlier, report), "folded_divided") if peer.layer == CONNECTION_POINT else None,
+        mqtt_per_s=rate((earlier, report), "mqtt_messages") if "mqtt_messages" in counters else None,
+        write_ms=counters["session_write_us"] / 1000 if "session_write_us" in counters else None,
         connections=counters.get("connections"),
         rss_bytes=counters.get("resident_bytes") or None,
     )

@@ -31,7 +31,7 @@ from autoscaler.inputs.signals import (
 )
 from cluster.errors import KittiwakeError, newer_format
 
-VERSION: Final = 3
+VERSION: Final = 4
 CLUSTER: Final = "cluster"
 
 SCHEMA: Final = pa.schema(
@@ -67,13 +67,22 @@ SCHEMA: Final = pa.schema(
         ("partition", pa.int32()),
         ("changes_per_s", pa.float64()),
         ("divided_per_s", pa.float64()),
+        ("mqtt_per_s", pa.float64()),
+        ("write_ms", pa.float64()),
+        ("rebalancing", pa.bool_()),
+        ("publish_ack_counts", pa.list_(pa.int64())),
+        ("queue_age_counts", pa.list_(pa.int64())),
     ],
     metadata={"kittiwake.recording": str(VERSION), "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
 )
 
 _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
-LATER: Final = ("cores", "partition", "changes_per_s", "divided_per_s", *(f"node_{name}" for name in _OF_NODE))
+LATER: Final = (
+    *("cores", "partition", "changes_per_s", "divided_per_s"),
+    *("mqtt_per_s", "write_ms", "rebalancing", "publish_ack_counts", "queue_age_counts"),
+    *(f"node_{name}" for name in _OF_NODE),
+)
 """Columns that older recordings may lack."""
 
 _OF_SLICE: Final = (
@@ -88,6 +97,8 @@ _OF_SLICE: Final = (
     "partition",
     "changes_per_s",
     "divided_per_s",
+    "mqtt_per_s",
+    "write_ms",
 )
 
 Row = dict[str, Any]
@@ -112,7 +123,10 @@ def rows_of(at_s: float, signals: Signals) -> Iterator[Row]:
         "publications_per_s": signals.publications_per_s,
         "notifications_per_s": signals.notifications_per_s,
         **{f"size_{layer}": signals.sizes[layer] for layer in LAYERS},
+        "rebalancing": signals.rebalancing,
         "delay_counts": signals.delay,
+        "publish_ack_counts": signals.publish_ack,
+        "queue_age_counts": signals.queue_age,
         "subscribe_ack_counts": signals.subscribe_ack,
     }
     for one in signals.slices:
@@ -172,12 +186,15 @@ def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signal
                 epoch=whole["epoch"] or 0,
                 sizes=sizes,
                 transition=bool(whole["transition"]),
+                rebalancing=bool(whole.get("rebalancing")),
                 placeable=whole["placeable"],
                 cores=whole.get("cores"),
                 nodes=tuple(_nodes(whole, name, at_s)),
                 publications_per_s=whole["publications_per_s"],
                 notifications_per_s=whole["notifications_per_s"],
                 delay=_histogram(whole["delay_counts"], name, at_s),
+                publish_ack=_histogram(whole.get("publish_ack_counts"), name, at_s),
+                queue_age=_histogram(whole.get("queue_age_counts"), name, at_s),
                 subscribe_ack=_histogram(whole["subscribe_ack_counts"], name, at_s),
                 placement_s=whole["placement_s"],
                 slices=tuple(_slice(part, name, at_s) for part in parts),

@@ -28,6 +28,9 @@ DELAY_BOUNDS_MS: Final = (
 
 BUCKETS: Final = len(DELAY_BOUNDS_MS) + 1
 
+OVERLOADED: Final = 0.9
+"""Minimum busy fraction at which a layer can count as overloaded."""
+
 Histogram = tuple[int, ...]
 """The sample count of each latency bucket."""
 
@@ -48,7 +51,7 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     layer: str
     slot: int
     useful_share: float | None = None
-    """The busy fraction (0 to 1): time spent working, not waiting for input, credit or a lock."""
+    """The busy fraction (0 to 1): the time for which the event loop does not sleep."""
     backlog_messages: int | None = None
     """Publications or match results queued on the links into this process at the interval's end."""
     backlog_bytes: int | None = None
@@ -69,6 +72,10 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     """Subscriptions opened, updated or closed per second. Matchers only."""
     divided_per_s: float | None = None
     """Readings per second processed by conditions that are divided by key. Connection points only."""
+    mqtt_per_s: float | None = None
+    """Messages per second from and to MQTT clients. Connection points only."""
+    write_ms: float | None = None
+    """The longest wait for a write to the session store. Connection points only."""
 
 
 class NodeSignals(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,6 +94,8 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     """The process count of every layer at the interval's end. For matchers, partitions times copies."""
     transition: bool = False
     """Whether a scale, replace or recovery operation ran at any time in the interval."""
+    rebalancing: bool = False
+    """Whether clients are being moved to even out the load of the connection points."""
     placeable: int | None = None
     """How many more broker processes the Ray cluster has room for.
 
@@ -100,6 +109,10 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     notifications_per_s: float | None = None
     delay: Histogram | None = None
     """Latency from accepting a publication until its notification reaches the subscriber's connection point."""
+    publish_ack: Histogram | None = None
+    """Latency from reading an MQTT message until its PUBACK."""
+    queue_age: Histogram | None = None
+    """The age of the queues of the connected subscribers that are behind."""
     subscribe_ack: Histogram | None = None
     """Latency from receiving a subscription until acknowledging it."""
     placement_s: float | None = None
@@ -136,6 +149,12 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     def changes_per_s(self) -> float | None:
         """Subscription changes per second, counting one copy per partition. None if any partition did not report."""
         return self._once(lambda one: one.changes_per_s)
+
+    @property
+    def mqtt_share(self) -> float:
+        """The fraction of all publications and notifications that are MQTT messages."""
+        messages = (self.publications_per_s or 0.0) + (self.notifications_per_s or 0.0)
+        return min(sum(one.mqtt_per_s or 0.0 for one in self.slices) / messages, 1.0) if messages else 0.0
 
     def _once(self, value: Callable[[SliceSignals], float | None]) -> float | None:
         known = [[found for one in copies if (found := value(one)) is not None] for copies in self.partitions]

@@ -26,8 +26,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from autoscaler.grid import PARTITIONS, Bounds, Grid, Work, efficient_grids, partitions_of
-from autoscaler.inputs.signals import LAYERS, Signals
-from autoscaler.model.costs import FLOOR, NAMES, SPREAD, WAKE_SPREAD, Coefficients, Load, Sizes, prior, terms, wakes
+from autoscaler.inputs.signals import LAYERS, OVERLOADED, Signals
+from autoscaler.model.costs import FLOOR, NAMES, SPREAD, SPREADS, Coefficients, Load, Sizes, prior, terms, wakes
 from autoscaler.model.least_squares import LeastSquares
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
@@ -46,9 +46,6 @@ LEAST_RATE = 1.0
 
 SATURATED = 0.97
 """At this utilisation a process may be saturated, so its busy time no longer reflects the offered load."""
-
-OVERLOADED = 0.9
-"""Minimum busy fraction at which a layer can count as overloaded."""
 
 WAITING_S = 0.05
 """A busy layer is overloaded if its backlog exceeds this many seconds of input."""
@@ -112,7 +109,8 @@ def observation(signals: Signals) -> Observation | None:
     """Convert an interval's cluster metrics to a training sample for the capacity model.
 
     Returns None during a transition, or if the publication rate or subscription count is missing. Layers with a
-    saturated or non-reporting slice are omitted.
+    saturated or non-reporting slice are omitted. Saturated connection points count, because the publication rate is
+    what they have processed.
     """
     rate, subscriptions = signals.publications_per_s, signals.subscriptions
     changes = signals.changes_per_s or 0.0
@@ -122,11 +120,13 @@ def observation(signals: Signals) -> Observation | None:
     mean, busiest = {}, {}
     for layer in LAYERS:
         known = [one.useful_share for one in signals.of(layer) if one.useful_share is not None]
-        if len(known) == signals.sizes[layer] and known and max(known) < SATURATED:
+        if len(known) == signals.sizes[layer] and known and (max(known) < SATURATED or layer == CONNECTION_POINT):
             mean[layer] = sum(known) / len(known)
-            busiest[layer] = max(known)
+            busiest[layer] = mean[layer] if signals.rebalancing and layer == CONNECTION_POINT else max(known)
     notifications = signals.notifications_per_s
-    load = Load(rate, subscriptions, 0.0 if notifications is None else notifications / rate, changes)
+    load = Load(
+        rate, subscriptions, 0.0 if notifications is None else notifications / rate, changes, signals.mqtt_share
+    )
     overload = _overload(signals, load)
     if overload is not None and MATCHER in mean:
         del mean[MATCHER], busiest[MATCHER]
@@ -170,7 +170,7 @@ class CapacityModel:
         self._fits = {
             layer: LeastSquares(
                 [first[layer][name] for name in names],
-                [WAKE_SPREAD if name == "w" else SPREAD for name in names],
+                [SPREADS.get(name, SPREAD) for name in names],
                 [0.0 if name == "w" else FLOOR for name in names],
             )
             for layer, names in NAMES.items()
@@ -195,7 +195,8 @@ class CapacityModel:
             if key in fit.cells:
                 error = (share - self.busy(layer, seen.sizes, seen.load)) / noise
                 self._misfits[layer] += SKEW_SHARE * (min(error**2, 100.0) - self._misfits[layer])
-            fit.add(key, [*row, wakes(layer, seen.sizes, seen.load)], share, noise)
+            asleep = 1 - share if layer == CONNECTION_POINT else 1.0
+            fit.add(key, [*row, asleep * wakes(layer, seen.sizes, seen.load)], share, noise)
             count = seen.sizes[layer]
             if count > 1 and share > NOISE_FLOOR:
                 ratio = min(seen.busiest[layer] / share, float(count))
@@ -216,8 +217,10 @@ class CapacityModel:
 
     def busy(self, layer: str, sizes: Sizes, load: Load) -> float:
         """Predict the utilisation of a layer's average process, including waking from idle. May exceed 1."""
-        values = self._fits[layer].solve()
-        return self.seconds(layer, sizes, load) * load.publications_per_s + wakes(layer, sizes, load) * values[-1]
+        work = self.seconds(layer, sizes, load) * load.publications_per_s
+        waking = wakes(layer, sizes, load) * self._fits[layer].solve()[-1]
+        # For connection points, this solves busy = work + waking * (1 - busy).
+        return max(work, (work + waking) / (1 + waking)) if layer == CONNECTION_POINT else work + waking
 
     def seconds(self, layer: str, sizes: Sizes, load: Load) -> float:
         """Predict the processing time per publication for an average process of the layer.

@@ -13,6 +13,9 @@ connection points, p access points, N partitions of K copies, and k exit points,
     a    receive and decode a publication             u    apply one subscription change
     r    search the index                             b    scan or match one subscription
 
+These are the costs of SDK clients, which send and receive batches. MQTT clients send and receive single messages. Each
+of those costs every layer a further m, which its slices (for matchers, the copies) divide.
+
 Matching time is sublinear in the subscriptions: an eighth of them still takes 0.3 to 0.5 of the time, which the three
 terms fit within a few percent. So partitions add little capacity, while copies divide all of the matching. The exit
 point's `a` should be near zero; the term exists so that measurements can show otherwise.
@@ -20,9 +23,11 @@ point's `a` should be near zero; the term exists so that measurements can show o
 Each slice also spends w * wakes(L + C) on waking up from idle, where wakes(L) = L * WAKES / (L + WAKES). The copies of
 a partition share the wake-ups for publications. At higher rates more publications share a wake-up: on two cores a
 matcher took 320 us per publication at 1,000 per second, but 2.6 us at 62,000 per second. Wake-ups therefore count when
-fitting measurements, but not when sizing a layer.
+fitting measurements, but not when sizing a layer. A connection point's wake-ups are also weighted by the fraction of
+time for which it sleeps, so that the time of a saturated one is all work.
 
-The defaults come from `bench.sweep` on a 2.0 GHz Xeon, except `u`, which comes from `bench.autoscale`.
+The defaults come from `bench.sweep` on a 2.0 GHz Xeon, except `u`, which comes from `bench.autoscale`,
+and `m`, which is for QoS 1.
 """
 
 from __future__ import annotations
@@ -51,25 +56,25 @@ Coefficients = dict[str, dict[str, float]]
 """The fitted costs, by layer and coefficient name, in seconds per unit of work (such as one publication)."""
 
 NAMES: Final[dict[str, tuple[str, ...]]] = {
-    CONNECTION_POINT: ("f", "g", "u", "w"),
-    ACCESS_POINT: ("f", "d", "u", "w"),
-    MATCHER: ("a", "r", "b", "u", "w"),
-    EXIT_POINT: ("a", "f", "c", "g", "w"),
+    CONNECTION_POINT: ("f", "g", "u", "m", "w"),
+    ACCESS_POINT: ("f", "d", "u", "m", "w"),
+    MATCHER: ("a", "r", "b", "u", "m", "w"),
+    EXIT_POINT: ("a", "f", "c", "g", "m", "w"),
 }
 
 PRIOR: Final[Coefficients] = {
-    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 1.3e-4, "w": 2e-4},
-    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-5, "w": 2e-4},
-    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 3e-5, "w": 2e-4},
-    EXIT_POINT: {"a": 1e-8, "f": 3e-7, "c": 1.7e-7, "g": 7e-8, "w": 2e-4},
+    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 1.3e-4, "m": 6e-5, "w": 2e-4},
+    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-5, "m": 1e-6, "w": 2e-4},
+    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 3e-5, "m": 3e-6, "w": 2e-4},
+    EXIT_POINT: {"a": 1e-8, "f": 3e-7, "c": 1.7e-7, "g": 7e-8, "m": 5e-6, "w": 2e-4},
 }
 
 SPREAD: Final = 30.0
-WAKE_SPREAD: Final = 2.0
-"""The uncertainty of the default cost estimates, for processing (SPREAD) and for waking from idle (WAKE_SPREAD).
+SPREADS: Final = {"w": 2.0, "m": 3.0}
+"""The uncertainty of the default cost estimates: SPREAD, except for the coefficients in SPREADS.
 
 Each is a standard deviation, as a multiple of the default. A subscription may cost a hundred times the default (string
-patterns), but a wake-up costs about the same everywhere.
+patterns), but a wake-up or an MQTT message costs about the same everywhere.
 """
 
 FLOOR: Final = 0.3
@@ -91,6 +96,8 @@ class Load(NamedTuple):
     notifications_per_publication: float = 0.0
     changes_per_s: float = 0.0
     """Subscriptions opened, updated or closed per second."""
+    mqtt_share: float = 0.0
+    """The fraction of the publications and notifications that are MQTT messages."""
 
     def at(self, publications_per_s: float) -> Load:
         """Return this load at another publication rate, scaling the subscription changes in proportion."""
@@ -106,15 +113,16 @@ def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
     """
     count, partitions, rho = sizes[layer], partitions_of(sizes), load.notifications_per_publication
     changes = load.changes_per_s / load.publications_per_s if load.publications_per_s else 0.0
+    mqtt = load.mqtt_share * (1 + rho)
     if layer == CONNECTION_POINT:
-        return 1 / count, rho / count, changes / count
+        return 1 / count, rho / count, changes / count, mqtt / count
     if layer == ACCESS_POINT:
-        return 1 / count, partitions / count, changes / count
+        return 1 / count, partitions / count, changes / count, mqtt / count
     if layer == MATCHER:
         held, copies = load.subscriptions / partitions, count / partitions
-        return 1 / copies, math.sqrt(held) / copies, held / copies, changes / partitions
+        return 1 / copies, math.sqrt(held) / copies, held / copies, changes / partitions, mqtt / copies
     assert layer == EXIT_POINT, layer
-    return 1.0, 1 / count, partitions / count, rho / count
+    return 1.0, 1 / count, partitions / count, rho / count, mqtt / count
 
 
 def wakes(layer: str, sizes: Sizes, load: Load) -> float:

@@ -53,6 +53,7 @@ class FittedCapacity:
         self.model = CapacityModel(prior(interest), cores=cores, from_interest=interest is not None)
         self.speedups = Speedups()
         self._notifications: float | None = None
+        self._messages = self._mqtt_messages = 0.0  # decaying sums, so that quiet intervals weigh little
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
     def observe(self, now_s: float, signals: Signals) -> None:
@@ -68,8 +69,16 @@ class FittedCapacity:
         if signals.publications_per_s:
             each, mean = seen.load.notifications_per_publication, self._notifications
             self._notifications = each if mean is None else mean + RECENT * (each - mean)
+            messages = signals.publications_per_s * (1 + each)
+            self._messages += messages - RECENT * self._messages
+            self._mqtt_messages += messages * seen.load.mqtt_share - RECENT * self._mqtt_messages
         self.model.observe(seen)
         self.speedups.observe(seen, self.model)
+
+    @property
+    def mqtt_share(self) -> float:
+        """The fraction of the recent publications and notifications that were MQTT messages."""
+        return self._mqtt_messages / self._messages if self._messages else 0.0
 
     def load(self, rate: float, subscriptions: int) -> Load:
         """Build the capacity model's input for a given publication rate and subscription count.
@@ -77,7 +86,7 @@ class FittedCapacity:
         The notifications per publication and the rate of subscription changes come from recent measurements.
         """
         changes = sum(self._changes) / max(len(self._changes), 1)
-        return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes)
+        return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes, self.mqtt_share)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
         """Estimate how busy a matcher is with matching and with subscription changes.
@@ -144,15 +153,6 @@ class FittedCapacity:
         if need.count is not None:
             return Sizing(size=need.count, best=need.count, reason=need.reason)
         return Sizing(size=None, best=self._useful(layer, steps, load), reason=need.reason)
-
-    def can_help(
-        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Mapping[str, int]
-    ) -> bool | None:
-        """Return whether the layer has more capacity at the sizes `grown` than at `sizes`."""
-        load = self.load(rate, subscriptions)
-        if not self.knows(layer, sizes, load):
-            return None
-        return self.model.capacity(layer, grown, load) > self.model.capacity(layer, sizes, load) * (1 + GAIN)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
         load = self.load(rate, subscriptions)

@@ -7,7 +7,7 @@ Measurements (rows) are accumulated in cells, one per combination of layer sizes
 RECENT rows count, so a slower machine is noticed within minutes. An inactive cell decays with a half-life of HALF_LIFE
 rows, so yesterday's measurements at another size still count. Plain exponential forgetting would lose them.
 
-The bounded solution is exact: with at most five coefficients, every set of active bounds can be tried.
+The bounded solution is exact: with at most six coefficients, every set of active bounds can be tried.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from autoscaler.grid import grid_of
 from autoscaler.inputs.signals import DELAY_BOUNDS_MS, LAYERS, Histogram, SliceSignals
 from autoscaler.model.costs import Load
-from cluster.messages import MATCHER
+from cluster.messages import CONNECTION_POINT, MATCHER
 
 NEARLY_ALL: Final = 0.999
 """The cap on utilisation in the queueing formula, which divides by 1 - utilisation. Excess load becomes backlog."""
@@ -114,7 +114,9 @@ class Resizing:
 def slice_of(layer: str, slot: int, sizes: Mapping[str, int], load: Load) -> SliceSignals:
     """Return simulated metrics for a process with an even share of the load. The caller adds the utilisation."""
     if layer != MATCHER:
-        return SliceSignals(layer=layer, slot=slot, publications_per_s=load.publications_per_s / sizes[layer])
+        rate = load.publications_per_s / sizes[layer]
+        mqtt = rate * (1 + load.notifications_per_publication) * load.mqtt_share if layer == CONNECTION_POINT else None
+        return SliceSignals(layer=layer, slot=slot, publications_per_s=rate, mqtt_per_s=mqtt)
     grid = grid_of(sizes)
     return SliceSignals(
         layer=layer,

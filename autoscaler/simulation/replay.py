@@ -252,8 +252,8 @@ class _Cluster:
 
     def _load(self, signals: Signals) -> Load:
         rate = signals.publications_per_s or 0.0
-        notifications = signals.notifications_per_s or 0.0
-        return Load(rate, self._subscriptions, notifications / rate if rate else 0.0, signals.changes_per_s or 0.0)
+        each = (signals.notifications_per_s or 0.0) / rate if rate else 0.0
+        return Load(rate, self._subscriptions, each, signals.changes_per_s or 0.0, signals.mqtt_share)
 
     def _learn(self, signals: Signals) -> None:
         """Calibrate the simulation against one interval of recorded metrics.

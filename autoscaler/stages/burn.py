@@ -4,20 +4,25 @@ The burn rate of a window is the fraction of its latencies above the target, div
 1 uses up the error budget exactly. An alert requires both the whole window and its last twelfth to reach the configured
 factor (Google's Site Reliability Workbook, chapter 5, alert 6), so that it ends soon after the problem does. The short
 window is cleared on every resize, because earlier latencies do not reflect the new sizes.
+
+The objective for notifications covers three waits, and the worst one counts. In one histogram, the many notifications
+of a high fan-out would hide late PUBACKs.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from autoscaler.inputs.signals import BUCKETS, DELAY_BOUNDS_MS, Histogram, Signals, share_above
+from autoscaler.inputs.signals import BUCKETS, DELAY_BOUNDS_MS, Histogram, Signals, added, share_above
 from autoscaler.policy import Burn, Objective
 from cluster.metrics.histogram import quantile
 
 SHORT: Final = 12
 FEW: Final = 20
 """Minimum number of latency samples for a burn rate alert. With fewer, one slow sample would weigh too much."""
+ROUTING, PUBACK, QUEUES = "routing", "PUBACK", "subscriber queues"
 
 
 class Level(NamedTuple):
@@ -34,6 +39,9 @@ class Level(NamedTuple):
     """Whether the measured latency quantile exceeds the objective's target."""
     missing: bool
     """Whether the latest metrics interval had no latency histogram."""
+    waits: Mapping[str, Level] = {}
+    """The level of each wait that the objective covers."""
+    target_ms: float = 0.0
 
 
 class Window:
@@ -65,6 +73,39 @@ class Window:
 
 
 class Watch:
+    """Tracks an objective over all the waits that it covers."""
+
+    def __init__(self, objective: Objective) -> None:
+        self.objective = objective
+        self._waits = {ROUTING: _WaitWatch(objective)}
+
+    def add(self, now_s: float, signals: Signals) -> None:
+        waits = {ROUTING: signals.subscribe_ack}
+        if self.objective.metric == "notification_delay_ms":
+            # Only queues that are behind have an age. It is weighed against all notifications.
+            queues = signals.queue_age and added([signals.queue_age, _as_prompt(signals.delay)])
+            waits = {ROUTING: signals.delay, PUBACK: signals.publish_ack, QUEUES: queues}
+        for name, counts in waits.items():
+            if counts is not None and name not in self._waits:
+                self._waits[name] = _WaitWatch(self.objective)
+        for name, watch in self._waits.items():
+            watch.add(now_s, waits[name])
+
+    def unsettled(self) -> None:
+        for watch in self._waits.values():
+            watch.unsettled()
+
+    def level(self) -> Level:
+        levels = {name: watch.level() for name, watch in self._waits.items()}
+        worst = max(levels.values(), key=lambda one: (one.burning is not None, one.value_ms or 0.0))
+        return worst._replace(waits=levels, target_ms=self.objective.target) if len(levels) > 1 else worst
+
+
+def _as_prompt(counts: Histogram | None) -> Histogram:
+    return (sum(counts or ()), *[0] * (BUCKETS - 1))
+
+
+class _WaitWatch:
     def __init__(self, objective: Objective) -> None:
         self.objective = objective
         rates = objective.burn_rate
@@ -75,8 +116,7 @@ class Watch:
         }
         self._missing = True
 
-    def add(self, now_s: float, signals: Signals) -> None:
-        counts = signals.delay if self.objective.metric == "notification_delay_ms" else signals.subscribe_ack
+    def add(self, now_s: float, counts: Histogram | None) -> None:
         self._missing = counts is None
         self._own.add(now_s, counts)
         for _, long, short in self._windows.values():

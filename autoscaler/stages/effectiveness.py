@@ -8,7 +8,8 @@ A gain below `min_gain` blocks growth for `block_s`. The duration doubles with e
 up to BLOCKS_MAX times. The backoff resets after an effective scale-out, when the rate, subscription count or size
 changes by a factor of CHANGED, and when the layer shrinks or becomes overloaded.
 
-Connection points are exempt: clients stay connected where they are, so a new one only helps later clients.
+Connection points are exempt: their load spreads gradually, and `triggers.useful_points` adds none unless it has. No
+layer is blocked while clients are being moved, because the moves change its batches.
 """
 
 from __future__ import annotations
@@ -118,7 +119,7 @@ class Effectiveness:
             del self._trials[layer]
             rate = scene.rate
             gain = _gain(trial, scene)
-            if gain is None or rate is None:
+            if gain is None or rate is None or scene.history.rebalancing:
                 continue
             former = self.blocks.pop(layer, None)
             if gain < self._guards.min_gain:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from autoscaler.inputs.signals import LAYERS
 from autoscaler.policy import Cost
 from autoscaler.stages.triggers import Scene
+from cluster.messages import CONNECTION_POINT
 
 MICRO = 1e-9
 
@@ -34,6 +35,8 @@ def gate(cost: Cost, layer: str, wanted: int, scene: Scene, free: int = 0) -> Ga
     driven by load, so only budget and price apply.
     """
     size = scene.sizes[layer]
+    if layer == CONNECTION_POINT:  # `useful_points` has measured whether the load spreads, so no prediction is needed
+        free = wanted
     for step in scene.ladder(layer).between(size + 1, wanted):
         waste = None if step <= free else _waste(cost, layer, size, step, scene)
         refusal = waste or _price(cost, layer, step, scene)

@@ -18,7 +18,7 @@ from autoscaler.policy import (
 from autoscaler.stages.gates import gate
 from autoscaler.stages.guards import GrowthLimit, caught_up
 from autoscaler.stages.rates import Delay, Peaks, Rates, Rise, Stabilization
-from autoscaler.stages.triggers import Scene, busy_in, for_newcomers, propose
+from autoscaler.stages.triggers import Scene, busy_in, propose, useful_points
 from cluster.messages import CONNECTION_POINT
 
 FLOORS = (ConnectionCount, MemoryUse, Ratio)
@@ -148,8 +148,6 @@ class LayerMachine:
             wanted, reason = float(trace.size), f"{reason}; never fewer while signals are missing"
         trace.step("triggers", wanted, reason, "missing" if held and wanted == trace.size else None)
         trace.exact = best is not None and best.trigger.startswith(STEPS)
-        if self._layer == CONNECTION_POINT and wanted == trace.size + 1:
-            trace.exact = True  # load triggers add only one connection point at a time
         self._misses = self._misses + 1 if missing else 0
         fallback = self._whole.fallback
         replicas: int | None = getattr(fallback.replicas, self._layer)
@@ -183,9 +181,8 @@ class LayerMachine:
                 wanted = max(wanted, float(sizing.best if sizing.size is None else sizing.size))
             elif busy is not None and rate > 0:
                 wanted = max(wanted, trace.size * busy * ahead / rate / utilization.target)
-            # Existing clients stay where they are, so more connection points help only those that connect later.
             if self._layer == CONNECTION_POINT and wanted > trace.wanted:
-                most, why = for_newcomers(self._policy, scene, ahead / rate if rate > 0 else 1.0)
+                most, why = useful_points(self._policy, scene, ahead / rate if rate > 0 else 1.0)
                 if wanted > most:
                     wanted, reason = max(trace.wanted, float(most)), f"{reason}; {why}"
         if scheduled is not None and scheduled > wanted:

@@ -5,9 +5,8 @@ While some slices are not reporting, a proposal is `partial`: it may add slices,
 The memory and split_merge triggers ask for matcher partitions, which copies cannot replace. They propose the process
 count that those partitions need, and `partitioning.py` chooses a grid that has them.
 
-Clients stay at their connection point until they reconnect, so a new connection point only helps later clients. Load
-triggers therefore add one at a time, and only when even the least busy one is above the target range. The exception is
-the load of conditions that are divided by key, of which a new connection point takes its share at once.
+The capacity model may raise a size that the measurements ask for, but never lowers it. A connection point is added
+only while the existing ones share their load; see `useful_points`.
 """
 
 from __future__ import annotations
@@ -23,8 +22,8 @@ import msgspec
 from autoscaler.decision import Capacity, Prediction, Proposal, Sizing
 from autoscaler.grid import EPSILON, PARTITIONS, Grid, Ladder, Work, grid_of, partitions_of
 from autoscaler.inputs.history import History, Seen
-from autoscaler.inputs.signals import LAYERS
-from autoscaler.model.capacity import OVERLOADED, WAITING_S
+from autoscaler.inputs.signals import LAYERS, OVERLOADED
+from autoscaler.model.capacity import WAITING_S
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
@@ -36,13 +35,17 @@ from autoscaler.policy import (
     Trigger,
     Utilization,
 )
-from autoscaler.stages.burn import Level
+from autoscaler.stages.burn import PUBACK, QUEUES, ROUTING, Level
 from cluster.messages import CONNECTION_POINT, MATCHER
 
 OF_LOAD = (Utilization, Slo, Queue)
 """Triggers that react to load."""
 BUSY = 0.5
 """Below this utilisation, a layer counts as the cause of high latency only if it has a backlog."""
+IDLE = 0.25
+"""Below this utilisation, a layer's backlog means that the layer waits for another one."""
+UNEVEN = 1.25
+"""Connection points are unevenly loaded if the busiest has this many times the mean load, or twice the lowest."""
 READING_S = 10e-6
 """The estimated CPU time in which a condition processes a reading and prepares its state for the disk."""
 RELIEF = 0.03
@@ -136,14 +139,6 @@ class Scene:
         grids = self.ladder(layer).grids
         return self.capacity.best_size(layer, rate, subscriptions, self.planned, utilization, limit, grids)
 
-    def can_help(self, layer: str) -> bool | None:
-        """Return whether the layer's next larger size has more capacity, or None if the model lacks data."""
-        rate, subscriptions = self.rate, self.history.last.subscriptions
-        if rate is None or subscriptions is None:
-            return None
-        grown = self.planned | self.resized(layer, self.ladder(layer).up(self.sizes[layer] + 1))
-        return self.capacity.can_help(layer, rate, subscriptions, self.planned, grown)
-
     def overloaded(self, layer: str) -> bool | None:
         """Return whether a layer receives more than it can process, or None if it is busy and its backlog is unknown.
 
@@ -160,9 +155,14 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
     if layer == MATCHER and (partitions := partitions_wanted(trigger, scene)) is not None:
         return _in_processes(partitions, grid_of(scene.sizes))
     proposal = _propose(trigger, layer, policy, scene)
-    if layer != CONNECTION_POINT or not isinstance(trigger, OF_LOAD) or proposal.wanted is None:
+    if layer != CONNECTION_POINT or proposal.wanted is None:
         return proposal
-    most, why = for_newcomers(policy, scene)
+    if isinstance(trigger, OF_LOAD):
+        most, why = useful_points(policy, scene)
+    elif isinstance(trigger, ConnectionCount) and (why := _empty_point(scene)):
+        most = scene.sizes[layer]
+    else:
+        return proposal
     if proposal.wanted <= most:
         return proposal
     return msgspec.structs.replace(proposal, wanted=float(most), reason=f"{proposal.reason}; {why}")
@@ -184,29 +184,65 @@ def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
     return msgspec.structs.replace(partitions, wanted=float(more.size), reason=f"{partitions.reason}; so {more}")
 
 
-def for_newcomers(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tuple[int, str]:
+def useful_points(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tuple[int, str]:
     """Return the most connection points worth running, and the reason.
 
-    Existing clients do not move, so one more is useful only if all are busier than the utilization trigger's `max`
-    (BUSY without that trigger), or if it takes a noticeable share of the divided conditions. The current load is first
-    multiplied by `times`.
+    The load is first multiplied by `times`. The layer at most doubles, because only the next measurement shows whether
+    its load can be divided. Conditions that are divided by key spread without moving any client.
     """
     size = scene.sizes[CONNECTION_POINT]
     trigger = next((one for one in policy.triggers if isinstance(one, Utilization)), None)
     high = BUSY if trigger is None else band(trigger, policy)[1]
-    least = scene.history.idlest(CONNECTION_POINT)
+    shares = scene.history.shares(CONNECTION_POINT) or [0.0]
+    mean = sum(shares) / len(shares)
     readings = scene.history.sum_of(CONNECTION_POINT, lambda one: one.divided_per_s).value or 0.0
     cores, most = READING_S * readings * times, size
     while cores / most - cores / (most + 1) >= RELIEF:
         most += 1
-    if most > size:
+    obstacle = _empty_point(scene) or (_hot_point(scene) if min(shares) <= high else "")
+    if scene.history.rebalancing and mean * times <= high:
+        obstacle = f"clients are being rebalanced, and the mean is {_percent(mean)}"
+    if most > (size if obstacle else 2 * size):
         return most, f"up to {most} connection points share the {_number(readings)} readings/s of divided conditions"
-    if size > 1 and least is not None and least * times <= high:
-        return (
-            size,
-            f"clients do not move, and new ones find capacity: the least busy one is at {_percent(least)}",
-        )
-    return size + 1, "existing clients do not move, so one more is added for new clients"
+    return (size, obstacle) if obstacle else (2 * size, "connection points at most double in one step")
+
+
+def _empty_point(scene: Scene) -> str:
+    points = scene.history.last.of(CONNECTION_POINT)
+    empty = [one.slot for one in points if one.connections == 0 and not one.divided_per_s]
+    return f"connection point {empty[0]} has no clients yet" if empty else ""
+
+
+def _hot_point(scene: Scene) -> str:
+    """Describe a busy connection point whose load does not spread to the others, or return "" if there is none."""
+    shares = scene.history.shares(CONNECTION_POINT) or [0.0]
+    most, least = max(shares), min(shares)
+    if scene.history.rebalancing or most < BUSY or most <= min(UNEVEN * sum(shares) / len(shares), 2 * least):
+        return ""
+    return (
+        f"one hot client, or clients that cannot move: connection points are {_percent(least)} to {_percent(most)} "
+        "busy; see `kittiwake rebalance --plan`"
+    )
+
+
+def _slow_parties(level: Level, scene: Scene) -> list[str]:
+    """Describe the disk and the subscribers, if an objective is missed because they are slow."""
+    late = {name: one.value_ms or 0.0 for name, one in level.waits.items() if one.burning}
+    # An overloaded connection point is itself late in serving its queues, and in noticing that a write has ended.
+    if not late.keys() & {PUBACK, QUEUES} or (scene.history.busiest(CONNECTION_POINT).value or 0.0) >= OVERLOADED:
+        return []
+    found, write_ms = [], scene.history.write_ms()
+    if write_ms > level.target_ms / 2:
+        found.append(f"a slow disk or store: writes take {_number(write_ms)} ms")
+    if late.get(QUEUES, 0.0) > 2 * write_ms:  # a persistent session's notifications wait for the disk too
+        found.append(f"a slow subscriber: its queue is {_number(late[QUEUES])} ms behind; see `kittiwake clients`")
+    return found
+
+
+def incurable_causes(scene: Scene) -> tuple[str, ...]:
+    """Describe the causes of latency or overload that more slices would not remove."""
+    causes = [cause for level in scene.levels.values() for cause in _slow_parties(level, scene)]
+    return tuple(dict.fromkeys(filter(None, [*causes, _hot_point(scene)])))
 
 
 def _propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> Proposal:
@@ -260,10 +296,9 @@ def _memory(trigger: MemoryUse, layer: str, size: int, scene: Scene) -> Proposal
 
 
 def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: int, scene: Scene) -> Proposal:
-    """Propose the layer size for the target utilisation: from the capacity model, or proportional if it lacks data.
+    """Propose the layer size for the target utilisation: in proportion to the measurement, or the model's if larger.
 
-    An overloaded layer gets the larger of the two. No growth is proposed if the model predicts no gain. During a surge
-    the latest intervals replace the mean, so that one scale-out suffices.
+    During a surge the latest intervals replace the mean, so that one scale-out suffices.
     """
     busy, whole = scene.history.busiest(layer)
     if busy is None:
@@ -295,15 +330,8 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     sizing = None if rate is None else scene.sizing(layer, rate, target, max(policy.max_replicas, size))
     if sizing is not None:
         reason = f"{reason}; model: {sizing.reason}"
-        # No size meets the target. Move to the one with the most capacity, but only in the measured direction.
-        if sizing.size is None:
-            wanted = float(max(size, sizing.best)) if busy > high else float(min(size, sizing.best))
-        elif scene.overloaded(layer) is False:
-            wanted = float(sizing.size)
-        else:
-            wanted = max(wanted, float(sizing.size))
-    if busy > high and wanted > size and scene.can_help(layer) is False:
-        wanted, reason = float(size), f"{reason}; more {layer}s carry no more"
+        # The model ignores wake-ups. A scale-in that it alone justifies could be undone by the next measurement.
+        wanted = max(wanted if busy > high else size * busy / high, float(sizing.best))
     # Keep the size if the model and the measurements disagree on the direction.
     wanted = max(wanted, float(size)) if busy > high else min(wanted, float(size))
     return _partial("utilization", wanted, size, reason, whole)
@@ -330,7 +358,7 @@ def busy_in(
     the layer's utilisation now. Near the edges of the target range, the less noisy long-term average decides.
     """
     low, high = band(trigger, policy)
-    share = scene.then(layer, busy) * times
+    share = max(scene.then(layer, busy), busy if busy > high else 0.0) * times
     steady = scene.history.steady(layer)
     long_run = share if steady is None or not busy else steady * share / busy
     near = low * (1 - policy.tolerance.down) <= share <= high * (1 + policy.tolerance.up)
@@ -365,32 +393,31 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
         )
     rate = level.fast if level.burning == "fast" else level.slow
     reason = f"budget burns {rate:.3g} times too fast ({level.burning} window)"
+    blame, why = bottleneck(scene, level)
     if scene.history.rising:
-        return Proposal(
-            trigger=name, wanted=float(size), reason=f"{reason}; the load is rising, so waiting for the next interval"
-        )
-    blame, why = bottleneck(scene)
-    if blame != layer:
-        return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; {why}")
-    if scene.can_help(layer) is False:
-        return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; more {layer}s carry no more")
-    return Proposal(trigger=name, wanted=float(size + 1), reason=f"{reason}; {why}")
+        blame, why = None, "the load is rising, so waiting for the next interval"
+    busy = scene.history.busiest(layer).value
+    wanted = size + 1 if blame == layer else size if busy is None or busy >= IDLE else 0
+    return Proposal(trigger=name, wanted=float(wanted), reason=f"{reason}; {why}")
 
 
-def bottleneck(scene: Scene) -> tuple[str | None, str]:
+def bottleneck(scene: Scene, level: Level) -> tuple[str | None, str]:
     """Return the layer that causes the latency (or None), and the reason.
 
-    This is the busiest layer if its busy fraction is at least BUSY, and otherwise the layer with the largest backlog.
+    This is the busiest layer if its busy fraction is at least BUSY. Otherwise it is the layer with the largest backlog,
+    if that layer is not idle and the backlog exceeds WAITING_S of input.
     """
+    if (causes := _slow_parties(level, scene)) and not level.waits[ROUTING].burning:
+        return None, causes[0]
     shares = {layer: scene.history.busiest(layer).value for layer in LAYERS}
     busiest = max(LAYERS, key=lambda layer: shares[layer] or 0.0)
     share = shares[busiest]
     if share is not None and share >= BUSY:
         return busiest, f"{busiest} is the busiest layer, {_percent(share)}"
-    waiting = {layer: scene.history.backlog(layer).value for layer in LAYERS}
-    fullest = max(LAYERS, key=lambda layer: waiting[layer] or 0.0)
-    backlog = waiting[fullest]
-    if backlog is not None and backlog >= 1:
+    waiting = {layer: scene.history.backlog(layer).value for layer in LAYERS if (shares[layer] or 0.0) >= IDLE}
+    fullest = max(LAYERS, key=lambda layer: waiting.get(layer) or 0.0)
+    backlog = waiting.get(fullest)
+    if backlog is not None and backlog >= max(WAITING_S * (scene.rate or 0.0), 1):
         return fullest, f"the largest backlog is at the {fullest}s, {_number(backlog)} messages"
     return None, "no layer is busy or has a backlog, so more slices would not help"
 

@@ -2,6 +2,7 @@
 
 catalogue     every exported metric: name, labels, unit, help text
 histogram     fixed-bucket histograms
+waits         the time to PUBACK, the age of subscribers' queues, and waits for the disk
 measures      per-slice busy time, latency and backlog, and the Report sent to the coordinator
 busiest       a sample-based estimate of the subscriptions with the most matches
 observed      the coordinator's snapshot of all slices for the autoscaler, and its own counters

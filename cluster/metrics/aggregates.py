@@ -111,6 +111,8 @@ def of_cluster(pairs: Mapping[Peer, Pair], partitions: Sequence[Sequence[int]] =
             for name, key in OUTCOME_COUNTERS.items()
         },
         "notification_delay_ms": _spread(connection_points, "notification_delay"),
+        "publish_ack_ms": _spread(connection_points, "publish_ack"),
+        "queue_age_ms": _spread(connection_points, "queue_age"),
         "subscribe_ack_ms": _spread(connection_points, "subscribe_ack"),
         "match_ms": _spread([pair for peer, pair in pairs.items() if peer.layer == MATCHER], "match"),
         "layers": layers,

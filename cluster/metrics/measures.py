@@ -14,10 +14,11 @@ from operator import itemgetter
 
 import numpy as np
 
-from cluster.messages import Batch, Deliver, Event, Publications, Received, Report, Result
+from cluster.messages import Batch, Deliver, Event, Publications, Received, Report, Result, Stored
 from cluster.metrics.busiest import Busiest
 from cluster.metrics.catalogue import BY_NAME, METRICS, Kind
 from cluster.metrics.histogram import Histogram
+from cluster.metrics.waits import Waits
 from cluster.wire import columns
 
 Backlog = tuple[str, int, int, int]
@@ -54,6 +55,8 @@ class Measures:
         """
         self.busiest: Busiest | None = None
         """In a matcher, the sample that estimates which subscriptions match most often; otherwise None."""
+        self.waits: Waits | None = None
+        """Set in a connection point."""
 
     # Input from the shell
 
@@ -74,6 +77,8 @@ class Measures:
         """Record that handling `event` took `spent_ns` and ended at `now_us` (Unix microseconds)."""
         self.useful_ns += spent_ns + decoding_ns
         if type(event) is not Received:
+            if type(event) is Stored and self.waits is not None:
+                self.waits.stored(event.upto, now_us)
             return
         message = event.message
         kind = type(message)
@@ -144,12 +149,13 @@ class Measures:
         for layer, _, messages, size in self.lanes:
             for key, value in ((f"backlog_{layer}_messages", messages), (f"backlog_{layer}_bytes", size)):
                 found[key] = found.get(key, 0) + value
-        return found
+        return found if self.waits is None else found | self.waits.gauges
 
     def histograms(self) -> dict[str, list[int]]:
         """Return each histogram's bucket counts followed by its sum in microseconds, keyed as in the catalogue."""
         named = ((DELAY, self._delay), (AGE, self._age), (MATCH, self._match), (SUBSCRIBE_ACK, self._subscribe_ack))
-        return {metric.values[""]: histogram.state for metric, histogram in named if histogram is not None}
+        found = {metric.values[""]: histogram for metric, histogram in named if histogram is not None}
+        return {key: one.state for key, one in (found | (self.waits.histograms if self.waits else {})).items()}
 
     def report(self, gauges: dict[str, int], now_ms: int) -> Report:
         """Build the report for the interval that ends now, and start the next interval."""

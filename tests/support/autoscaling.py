@@ -71,6 +71,8 @@ def seen(sizes: Mapping[str, int] | None = None, *, busy: Mapping[str, Any] | No
         "subscriptions": parts.pop("held", {}),
         "connections": parts.pop("connected", {}),
         "rss_bytes": parts.pop("resident", {}),
+        "write_ms": parts.pop("write_ms", {}),
+        "mqtt_per_s": parts.pop("mqtt", {}),
         "divided_per_s": parts.pop("divided", {}),
     }
 
@@ -101,9 +103,6 @@ class Unknowing:
         """Not known."""
 
     def best_size(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], *rest: Any) -> Any:
-        """Not known."""
-
-    def can_help(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Any) -> Any:
         """Not known."""
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
@@ -158,12 +157,6 @@ class Knowing(Unknowing):
         ]  # type: ignore[union-attr]
         best = max(range(1, len(self.capacities) + 1), key=lambda size: self.capacities[size - 1])
         return Sizing(size=within[0] if within else None, best=within[0] if within else best, reason=self.reason)
-
-    def can_help(
-        self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int], grown: Any
-    ) -> bool | None:
-        count, size = len(self.capacities), grown[layer]
-        return self.capacities[min(size, count) - 1] > self.capacities[min(sizes[layer], count) - 1]
 
 
 class Foreseeing:

@@ -31,12 +31,17 @@ class SessionTotals:
         self._subscriptions: dict[int, int] = {}
         """The number of subscriptions that each session has contributed to their total, by session number."""
         self._subscription_total = 0
+        self._now_ms = 0
+        self._behind_ms: dict[int, int] = {}
+        """Since when each connected session has had unsent notifications."""
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
+        self._now_ms += elapsed_ms
         while self._recounted:
             self._sweep.wake(number := self._recounted.pop())
             self._count_subscriptions(number)
+            self._track_queue(number)
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return
@@ -48,6 +53,22 @@ class SessionTotals:
         self._counting.update(_queued(self._next_queues(elapsed_ms)))
         if self._sweep.is_complete:
             self._counted, self._counting = dict(self._counting), Counter()
+
+    def _track_queue(self, number: int) -> Session | None:
+        """Record whether a session is connected and has unsent notifications, and return the session if so."""
+        session = self._sessions.get(number)
+        if session is None or session.connection is None or not session.queue.queued:
+            self._behind_ms.pop(number, None)
+            return None
+        self._behind_ms.setdefault(number, self._now_ms)
+        return session
+
+    def queue_ages(self, now_us: int) -> Iterator[tuple[int, int]]:
+        """Yield the age in microseconds and the length of each connected subscriber's queue that is not empty."""
+        for number, since_ms in list(self._behind_ms.items()):
+            if (session := self._track_queue(number)) and (accepted_us := session.queue.next_accepted_us()) is not None:
+                # Retained and replayed publications, and those queued while the client was offline, are old already.
+                yield max(min(now_us - accepted_us, 1000 * (self._now_ms - since_ms)), 0), session.queue.queued
 
     def _next_queues(self, elapsed_ms: int) -> Iterator[Session]:
         """Count the next batch's subscriptions, and yield its sessions that have a queue. The others rest."""

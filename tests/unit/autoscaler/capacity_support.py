@@ -7,10 +7,10 @@ from autoscaler.model.costs import NAMES, Coefficients, Load, terms, wakes
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 TRUTH: Coefficients = {
-    CONNECTION_POINT: {"f": 2e-6, "g": 1e-6, "u": 1e-4, "w": 1e-4},
-    ACCESS_POINT: {"f": 5e-6, "d": 2e-6, "u": 1e-6, "w": 1e-4},
-    MATCHER: {"a": 2e-5, "r": 0.0, "b": 2e-9, "u": 2e-4, "w": 1e-4},
-    EXIT_POINT: {"a": 0.0, "f": 2e-5, "c": 5e-6, "g": 2e-6, "w": 1e-4},
+    CONNECTION_POINT: {"f": 2e-6, "g": 1e-6, "u": 1e-4, "m": 0.0, "w": 1e-4},
+    ACCESS_POINT: {"f": 5e-6, "d": 2e-6, "u": 1e-6, "m": 0.0, "w": 1e-4},
+    MATCHER: {"a": 2e-5, "r": 0.0, "b": 2e-9, "u": 2e-4, "m": 0.0, "w": 1e-4},
+    EXIT_POINT: {"a": 0.0, "f": 2e-5, "c": 5e-6, "g": 2e-6, "m": 0.0, "w": 1e-4},
 }
 
 
@@ -25,7 +25,8 @@ def sizes(matchers: int, exit_points: int = 1, access_points: int = 1, connectio
 
 def share(truth: Coefficients, layer: str, size: dict[str, int], load: Load) -> float:
     work = sum(term * truth[layer][name] for term, name in zip(terms(layer, size, load), NAMES[layer], strict=False))
-    return work * load.publications_per_s + truth[layer]["w"] * wakes(layer, size, load)
+    work, waking = work * load.publications_per_s, truth[layer]["w"] * wakes(layer, size, load)
+    return (work + waking) / (1 + waking) if layer == CONNECTION_POINT else work + waking
 
 
 def signals(**changes: object) -> Signals:

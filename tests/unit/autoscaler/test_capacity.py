@@ -239,10 +239,10 @@ def test_work_that_is_lost_among_wake_ups_is_not_taken_for_none() -> None:
 # Results from section 6 of the E-SilboPS paper (four cores shared by all slices). Matching 1,000 subscriptions takes 1
 # ms; the fixed cost equals that of 20,000, the point from which the paper says that matching dominates.
 PAPER: Coefficients = {
-    CONNECTION_POINT: {"f": 0.0, "g": 0.0, "u": 0.0, "w": 0.0},
-    ACCESS_POINT: {"f": 5e-3, "d": 5e-3, "u": 0.0, "w": 0.0},
-    MATCHER: {"a": 20e-3, "r": 0.0, "b": 1e-6, "u": 0.0, "w": 0.0},
-    EXIT_POINT: {"a": 0.0, "f": 5e-3, "c": 9e-3, "g": 0.0, "w": 0.0},
+    CONNECTION_POINT: {"f": 0.0, "g": 0.0, "u": 0.0, "m": 0.0, "w": 0.0},
+    ACCESS_POINT: {"f": 5e-3, "d": 5e-3, "u": 0.0, "m": 0.0, "w": 0.0},
+    MATCHER: {"a": 20e-3, "r": 0.0, "b": 1e-6, "u": 0.0, "m": 0.0, "w": 0.0},
+    EXIT_POINT: {"a": 0.0, "f": 5e-3, "c": 9e-3, "g": 0.0, "m": 0.0, "w": 0.0},
 }
 
 
@@ -448,7 +448,7 @@ def test_a_prior_decides_what_measurements_leave_open() -> None:
         publications_per_second=2000, matches_per_publication=900, subscriptions=5000, bytes_per_publication=100
     )
     load, size = Load(2000, 5000, 900), sizes(1)
-    truth = {**TRUTH, MATCHER: {"a": 2e-6, "r": 0.0, "b": 40e-6 / 5000, "u": 0.0, "w": 2e-4}}
+    truth = {**TRUTH, MATCHER: {"a": 2e-6, "r": 0.0, "b": 40e-6 / 5000, "u": 0.0, "m": 0.0, "w": 2e-4}}
     gains = []
     for given in (None, interest):
         model = FittedCapacity(given)

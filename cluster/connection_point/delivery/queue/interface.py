@@ -55,6 +55,10 @@ class SessionQueue(ABC):
         """The position of the newest notification that can cause backpressure on a publisher."""
 
     @abstractmethod
+    def next_accepted_us(self) -> int | None:
+        """Return when the publication of the next notification to send was accepted, or None if there is none."""
+
+    @abstractmethod
     def push(self, chunk: Chunk) -> Position:
         """Append notifications. Their publishers must wait until `admits` is true for the returned position."""
 

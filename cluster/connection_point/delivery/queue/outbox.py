@@ -146,6 +146,10 @@ class Outbox(SessionQueue):
     def unsettled(self) -> int:
         return self.queued + self.flight.sent - self.flight.consumed
 
+    def next_accepted_us(self) -> int | None:
+        first = next(iter(self._queue.values() or self._fresh), None)
+        return first.chunk.runs[0][2] if first is not None and first.chunk.runs else None
+
     @property
     def is_idle(self) -> bool:
         """Whether no notification is queued or in flight, and no drop is still to be reported."""
