@@ -51,18 +51,21 @@ REQUESTS_KEPT = 32
 def plan_shares(
     measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], tolerance: float
 ) -> dict[int, list[Share]]:
-    """Return each giver's shares, or nothing if no load that moves could lower exceeds `tolerance` times the mean."""
+    """Return each giver's shares, or nothing if no load exceeds `tolerance` times the mean or is below half of it.
+
+    The second test fills a connection point that was added to many, which are then barely above the mean.
+    """
     # A saturated connection point slows its clients, which hides some demand. A factor with a step would oscillate.
     factors = {slot: 1 + max(busy[slot] - 0.8, 0) for slot in measured.keys() - hot_slots(measured)}
     loads = {slot: measured[slot].load * factors[slot] for slot in sorted(factors)}
-    mean = fmean(loads.values())
-    if all(load <= max(tolerance * mean, mean + 1.5 * measured[slot].noise) for slot, load in loads.items()):
+    mean, noise = fmean(loads.values()), 1.5 * max(measured[slot].noise for slot in loads)
+    if all(mean / 2 <= load <= tolerance * mean or abs(load - mean) <= noise for load in loads.values()):
         return {}
     shares: dict[int, list[Share]] = {}
     while True:
         giver, taker = max(loads, key=loads.__getitem__), min(loads, key=loads.__getitem__)
         amount = min(loads[giver] - mean, mean - loads[taker])
-        if loads[giver] <= 1.03 * mean:
+        if loads[giver] - loads[taker] <= 0.05 * mean:
             return shares
         single = 0.6 * (loads[giver] - loads[taker])
         shares.setdefault(giver, []).append(Share(taker, amount / factors[giver], single / factors[giver]))
@@ -106,7 +109,7 @@ class Rebalancing:
         self._expected: dict[int, tuple[int, int]] = {}
         """The number of sessions before the last round that moved any, and its planned change, by slot."""
         self._overloaded: Counter[int] = Counter()
-        self._is_running = self._is_lopsided = False
+        self._is_running = self._is_lopsided = self._was_uneven = False
         self._rounds = self._moved = self._reconnects = self._failures = self._resume_ms = 0
 
     @property
@@ -253,7 +256,7 @@ class Rebalancing:
             self._restart()
             return
         if self._was_undone():
-            self._fail("the moves had no effect; a load balancer may send each client back to the same machine")
+            self._fail("the moves had no effect; they were abandoned, or a load balancer sent the clients back")
             return
         self._rounds += 1
         self._expected = {slot: (self._measured[slot].sessions, change) for slot, change in changes.items() if change}
@@ -297,7 +300,7 @@ class Rebalancing:
         pause_s = PAUSES_S[min(self._failures, len(PAUSES_S) - 1)]
         self._failures, self._resume_ms = self._failures + 1, now_ms + 1000 * pause_s
         self._shared.out.append(Log(f"rebalancing pauses for {pause_s} s: {reason}"))
-        self._expected = {}
+        self._expected, self._was_uneven = {}, True
         self._end("uneven", reason)
 
     def _end(self, state: str, reason: str = "") -> None:
@@ -307,6 +310,9 @@ class Rebalancing:
         self._requests = {request: known or result for request, known in self._requests.items()}
         if self._moved:
             self._shared.out.append(Log(f"rebalancing moved {plural(self._moved, 'client')}; the load is {state}"))
+        if reason and not self._was_uneven:
+            self._shared.out.append(Log(f"the load stays uneven: {reason}"))
+        self._was_uneven = bool(reason)
         self._is_running, self._expected, self._rounds, self._moved = False, expected, 0, 0
 
     def _document(self, state: str, reason: str = "") -> dict[str, Any]:

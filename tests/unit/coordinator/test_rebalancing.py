@@ -1,0 +1,308 @@
+"""The coordinator and the connection points' `Shedding` even out modelled clients, whose moves are instantaneous."""
+
+from __future__ import annotations
+
+import itertools
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from cluster.config import Config, Layers, RebalancingSettings
+from cluster.connection_point.migration import shedding
+from cluster.connection_point.migration.client_moves import RESUMES, UNNOTICED
+from cluster.connection_point.records import NO_OUTBOX, Session
+from cluster.connection_point.state.table import ClientTable
+from cluster.coordinator import rebalancing
+from cluster.messages import (
+    CONNECTION_POINT,
+    MATCHER,
+    ClientsMoved,
+    Heartbeat,
+    Log,
+    OperatorRequest,
+    Peer,
+    Report,
+    Tick,
+)
+from cluster.messages.rebalancing import MeasureLoad, RebalancingMessage, ShedClients
+from tests.support.cluster.coordinator import Control
+
+STEP_MS = 250
+
+
+class Point:
+    """A connection point with a real `Shedding`. It also stands in for `ClientMoves`."""
+
+    is_busy = False
+
+    def __init__(self, model):
+        self.model, self.table, self.out, self.gauges, self.useful_us = model, ClientTable(), [], {}, 0
+        self.shedding = shedding.Shedding(model, self.table, self.out, self)
+
+    @property
+    def demand(self):
+        return sum(self.model.rates[key] for key in self.table.sessions)
+
+    def disruption(self, session, _slot):
+        return self.model.disruptions[session.key]
+
+    def move(self, sessions, slot, _address):
+        self.model.moved += [one.key for one in sessions]
+        for one in sessions if not self.model.has_affinity else ():
+            self.model.points[slot].table.sessions[one.key] = self.table.sessions.pop(one.key)
+
+
+class Model(Control):
+    """Each connection point carries `capacity` messages a second, and slows all its clients alike beyond that."""
+
+    def __init__(self, size=2, capacity=1e9, **settings):
+        self.points = [Point(self) for _ in range(10)]
+        self.rates, self.disruptions, self.moved = [], [], []
+        self.capacity, self.has_affinity, self._ids = capacity, False, itertools.count()
+        super().__init__(Config(layers=Layers(connection_points=size), rebalancing=RebalancingSettings(**settings)))
+        self.serve()
+
+    def add(self, count, rate=0.0, slot=0, disruption=UNNOTICED, *, is_mqtt=True):
+        keys = range(len(self.rates), len(self.rates) + count)
+        self.rates += count * [rate]
+        self.disruptions += count * [disruption]
+        for key in keys:
+            session = self.points[slot].table.sessions[key] = Session(key, f"d{key}", key, 1, None, NO_OUTBOX)
+            session.publications.is_mqtt = is_mqtt
+        return keys
+
+    def _answers(self, peer, message):
+        if isinstance(message, RebalancingMessage):
+            self.points[peer.slot].shedding.take(message)
+        return super()._answers(peer, message)
+
+    def run(self, seconds):
+        for _ in range(0, round(1000 * seconds), STEP_MS):
+            self.now_ms += STEP_MS
+            for peer in list(self.running):
+                self.say(peer, Heartbeat(self.points[peer.slot].gauges))
+                if peer.layer == CONNECTION_POINT:
+                    self._work(peer, self.points[peer.slot])
+            self.feed(Tick(self.now_ms))
+            while self.answer():
+                pass
+
+    def _work(self, peer, point):
+        busy = point.demand / self.capacity
+        for key, session in point.table.sessions.items() if busy else ():
+            session.traffic.published += self.rates[key] * STEP_MS / 1000 / max(busy, 1)
+        point.useful_us += round(1000 * STEP_MS * min(busy, 1))
+        self.say(peer, Report(self.now_ms, {"useful_us": point.useful_us}, {}, [], None))
+        point.shedding.tick()
+        while point.out:
+            self.say(peer, point.out.pop().message)
+
+    def command(self, name, **arguments):
+        answer, instructions = self.machine.ask(OperatorRequest(name, msgspec.json.encode(arguments)))
+        self._sort(instructions)
+        return answer.error or msgspec.json.decode(answer.document)
+
+    def rebalance(self, **arguments):
+        arguments["id"] = str(next(self._ids))
+        for _ in range(100):
+            if (result := self.command("rebalance", **arguments))["state"] != "running":
+                return result
+            self.run(1)
+        raise AssertionError(result)
+
+    def counts(self):
+        return [len(one.table.sessions) for one in self.points if one.table.sessions]
+
+
+@pytest.fixture
+def _watched(monkeypatch):
+    """The modelled clients do not log in at the coordinator."""
+    monkeypatch.setattr(rebalancing, "CLIENTS_MIN", 0)
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("_watched")
+def test_idle_devices_spread_after_growth_at_the_configured_pace():
+    model = Model(1)
+    model.add(4100)
+    model.command("scale", connection_points=3)
+    model.run(1)
+    assert model.machine.observed().rebalancing
+    for _ in range(18):
+        before = len(model.moved)
+        model.run(1)
+        assert len(model.moved) - before <= 500 + rebalancing.BATCH_MAX
+    assert sorted(model.counts()) == [1366, 1367, 1367]
+    assert len(set(model.moved)) == len(model.moved)
+    assert not model.machine.observed().rebalancing
+
+
+def test_a_saturated_giver_is_relieved_until_the_demand_is_even():
+    model = Model(2, capacity=1000)
+    model.add(48, 40)
+    model.add(22, 40, slot=1)
+    model.command("scale", connection_points=4)
+    model.run(20)
+    assert max(one.demand for one in model.points) <= 1.1 * 700
+    moved = len(model.moved)
+    model.run(25)
+    assert len(model.moved) == moved
+
+
+def test_the_tenth_connection_point_is_filled_too():
+    model = Model(10)
+    for slot in range(9):
+        model.add(20, slot=slot)
+    model.rebalance()
+    assert model.counts() == 10 * [18]
+
+
+def test_every_kind_of_client_spreads():
+    model = Model()
+    kinds = model.add(6, 100), model.add(20, 10), model.add(40)
+    assert model.rebalance()["state"] == "even"
+    assert [len(set(model.moved) & set(kind)) for kind in kinds] == [3, 10, 20]
+
+
+def test_a_lasting_imbalance_is_corrected_but_a_burst_is_not():
+    model = Model(capacity=1000)
+    model.add(10, 60)
+    model.add(10, 60, slot=1)
+    for rate, seconds in ((10, 6), (60, 20), (10, 25)):
+        assert not model.moved
+        model.rates[10:] = 10 * [rate]
+        model.run(seconds)
+    assert model.counts() == [6, 14]
+
+
+@pytest.mark.parametrize(("capacity", "automatic"), [(1e9, True), (100, False)])
+def test_a_small_load_or_the_setting_leaves_it_to_the_operator(capacity, automatic):
+    model = Model(1, capacity, automatic=automatic)
+    model.add(10, 10)
+    model.command("scale", connection_points=2)
+    model.run(25)
+    assert not model.sent(MeasureLoad)
+    assert model.rebalance(plan=True)["moves"] == [{"from": 0, "to": 1, "clients": 5}]
+    model.run(5)
+    assert not model.moved
+    assert model.rebalance()["moved"] == 5
+
+
+def test_nothing_moves_because_of_one_hot_client_but_the_others_are_evened_out():
+    model = Model(3)
+    model.add(1, 5000)
+    for slot in range(3):
+        model.add(10, 10, slot)
+    assert model.rebalance()["reason"] == "one client causes most of the load of connection_point 0"
+    assert not model.moved
+    model.add(20, 10, slot=1)
+    model.rebalance()
+    assert model.counts() == [11, 20, 20]
+
+
+@pytest.mark.parametrize(("before", "after"), [([2, 1], [2, 1]), ([3, 1, 1], [2, 2, 1]), ([3, 0, 0], [1, 1, 1])])
+def test_a_large_client_moves_only_if_that_lowers_the_peak(before, after):
+    model = Model(len(before))
+    for slot, count in enumerate(before):
+        model.add(count, 1000, slot)
+    model.rebalance()
+    assert model.counts() == after
+    assert len(model.moved) == before[0] - after[0]
+
+
+def test_the_least_disruption_comes_first():
+    model = Model()
+    fixed, _, unnoticed = model.add(8, 10, disruption=None), model.add(8, 10, disruption=RESUMES), model.add(8, 10)
+    assert model.rebalance(plan=True)["reconnects"] == 4
+    assert model.rebalance()["moved"] == 12
+    assert model.moved[:8] == list(unnoticed)
+    assert not set(model.moved) & set(fixed)
+
+
+def test_batched_messages_weigh_less():
+    model = Model()
+    model.add(4, 50)
+    model.add(4, 1000, slot=1, is_mqtt=False)
+    assert (model.rebalance()["state"], model.moved) == ("even", [])
+
+
+@pytest.mark.parametrize(("is_part", "fold_bytes", "moved"), [(False, 0, 2), (True, 0, 0), (False, 1 << 40, 0)])
+def test_rules_move_unless_they_are_divided_or_would_not_fit(is_part, fold_bytes, moved):
+    model = Model()
+    for key in model.add(4):
+        model.points[0].table.sessions[key].folds[0] = SimpleNamespace(is_part=is_part)
+    model.points[0].gauges = model.points[1].gauges = {"fold_bytes": fold_bytes}
+    assert model.rebalance()["moved"] == moved
+
+
+def test_a_full_taker_gets_nothing():
+    model = Model()
+    model.add(10)
+    model.points[0].gauges = {"durable_bytes": 1000}
+    model.points[1].gauges = {"durable_bytes": model.config.durable.total_bytes}
+    assert "raise durable.total_bytes" in model.rebalance()["reason"]
+    assert not model.moved
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("_watched")
+def test_moves_without_effect_are_tried_less_and_less():
+    model = Model()
+    model.add(10, disruption=RESUMES)
+    model.has_affinity = True
+    model.run(220)
+    logged = [one.text.partition(";")[0] for one in model.said if isinstance(one, Log)]
+    assert logged == [f"rebalancing pauses for {pause} s: the moves had no effect" for pause in (15, 60, 300)]
+    assert len(model.moved) == 15
+    assert not model.machine.observed().rebalancing
+
+
+def test_a_giver_that_never_moves_anything_ends_the_run():
+    model = Model()
+    model.add(10)
+    model.points[0].is_busy = True
+    assert model.rebalance()["reason"] == "no client has moved for 60 s"
+
+
+def test_an_operation_interrupts_the_moves():
+    model = Model(clients_per_s=2)
+    model.add(20)
+    model.command("rebalance", id="a")
+    model.run(5)
+    assert 0 < len(model.moved) < 10
+    model.silent.add(Peer(MATCHER, 1))
+    model.command("scale", matchers=2)
+    model.take()
+    model.run(5)
+    assert not model.sent(ShedClients)
+    assert "waiting for an operation" in model.command("rebalance", id="a")["reason"]
+    model.silent.clear()
+    model.run(15)
+    assert (model.command("rebalance", id="a")["state"], model.counts()) == ("even", [10, 10])
+
+
+def test_a_barrier_is_hidden_from_the_autoscaler_and_the_history():
+    model = Model()
+    model.say(Peer(CONNECTION_POINT, 0), ClientsMoved(0))
+    assert not model.machine.calm
+    assert not model.machine.observed().changing
+    model.run(1)
+    assert model.command("transitions") == {"operations": []}
+
+
+def test_many_sessions_are_measured_over_several_ticks(monkeypatch):
+    monkeypatch.setattr(shedding, "PER_TICK", 4)
+    model = Model()
+    model.add(10)
+    point = model.points[0]
+    point.shedding.take(MeasureLoad(1))
+    assert sum(one.traffic.load_sample is not None for one in point.table.sessions.values()) == 4
+    assert model.rebalance()["moved"] == 5
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_an_empty_cluster_is_even_and_a_bad_request_is_refused(size):
+    model = Model(size)
+    assert model.rebalance()["state"] == "even"
+    assert "$.plan" in model.command("rebalance", id="a", plan="yes")
