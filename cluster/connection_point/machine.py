@@ -370,7 +370,8 @@ class ConnectionPoint:
         # Durable sessions and their migration.
         parts.durable_sessions.tick()
         parts.client_departure.tick()
-        parts.client_moves.tick()
+        if is_housekeeping_due or parts.client_departure.moving is not None:
+            parts.client_moves.tick()
         parts.shedding.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
@@ -433,6 +434,7 @@ class ConnectionPoint:
         session, connection.session = connection.session, None
         if session is None:
             return
+        session.awaits_socket = False
         parts.interest.disconnected(session, is_lost=True)
         number = session.key & SESSION_MASK
         if session.durable is None:

@@ -44,10 +44,12 @@ WRITERS = {
 @pytest.mark.parametrize("name", WRITERS)
 def test_the_whole_file_is_synced_and_then_its_name(name, tmp_path, syncs):
     WRITERS[name](tmp_path)
-    assert syncs == [(tmp_path / name).stat().st_size, [name]]
+    assert syncs[:2] == [(tmp_path / name).stat().st_size, [name]]  # its checksum may follow
 
 
-def test_the_name_of_a_new_or_rotated_dead_letter_file_is_synced(tmp_path, syncs):
+def test_the_name_of_a_new_or_rotated_dead_letter_file_is_synced(tmp_path, syncs, monkeypatch):
+    for checksum_step in ("record_content", "delete_records", "read_checked"):
+        monkeypatch.setattr(f"{DeadLetters.__module__}.{checksum_step}", lambda *_: None)
     letters = DeadLetters(tmp_path / "letters", 4)
     for _ in range(3):
         letters.add([b"a"])

@@ -91,6 +91,7 @@ class Release:
         """Make an MQTT client reconnect, and hold its will meanwhile."""
         self._counters["clients_disconnected_to_move"] += 1
         self._wills.hold(connection)
-        if connection.session is not None and connection.session.greeting is None:
+        protocol, session = connection.endpoint.mqtt, connection.session
+        if (protocol is not None and protocol.login.is_in) or (session is not None and session.greeting is None):
             connection.endpoint.send(Move([]))
         self._connections.refuse(connection, Bye("redirect", "the client moves to another connection point"))

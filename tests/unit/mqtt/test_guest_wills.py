@@ -52,6 +52,8 @@ def test_the_will_of_a_guest_outlives_its_connection_point(source, event):
         world.crash(device.socket[0])
     else:
         world.scale(connection_points=1)
+        world.wait(20)
+        assert watcher.messages() == [], "the device may still return"
     world.wait(20)
     assert watcher.messages() == WILL
 

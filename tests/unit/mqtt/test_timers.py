@@ -74,6 +74,8 @@ def test_a_will_outlives_its_connection_point(world, event, delay_s):
         world.crash(device.socket[0])
     else:
         world.scale(connection_points=1)
+        world.wait(20)
+        assert watcher.messages() == [], "the device may still return"
     world.wait(20)
     assert watcher.messages() == WILL
 

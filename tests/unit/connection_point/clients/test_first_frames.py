@@ -16,6 +16,8 @@ FOR_MQTT = (
     frames.KeepIdentifiers(1),
     frames.SetWill(None),
     frames.EndTurn(1, 0),
+    frames.Suspended(),
+    frames.HoldWill(),
     frames.PublishAgain(1, DetachedPublication(1, 1, b"", 0, "")),
 )
 
@@ -100,5 +102,7 @@ def test_the_frames_of_mqtt_sessions_are_refused_on_the_native_port(edge: Edge, 
     connection = edge.connect()
     edge.say(connection, greeting("pza", "made"))
     edge.say(connection, frame)
-    meant_for = "MQTT" if isinstance(frame, frames.EndTurn) else "kept sessions of MQTT"
+    meant_for = (
+        "MQTT" if isinstance(frame, frames.EndTurn | frames.Suspended | frames.HoldWill) else "kept sessions of MQTT"
+    )
     assert edge.bye(connection).reason == f"{type(frame).__name__} is for {meant_for}"

@@ -104,9 +104,13 @@ def test_a_forwarded_login_does_not_end_a_process_that_may_have_overtaken_it(wai
     assert [one.code for one in client.read(TICK_MS) if isinstance(one, Bye)] == [code]
 
 
-def test_an_idle_mqtt_client_causes_no_traffic_between_heartbeats():
+def test_an_mqtt_session_follows_its_socket_and_the_client_notices_nothing():
     client = Forwarded(MQTT_LOGIN)
-    client.wait(1000)
+    client.written = b""
+    client.wait(4000)
+    gauges = client.assembly.roles[FORWARDER].machine.gauges()
+    assert (gauges["sessions"], gauges["durable_sessions"], gauges["forwarded_clients"]) == (1, 1, 0)
+    assert client.written == b""
     client.relays = 0
     client.wait(6000)
     assert client.relays == 0

@@ -336,4 +336,4 @@ def test_what_is_written_is_whole_frames() -> None:
     writes = [one for one in out if isinstance(one, SendClient)]
     assert len(writes) == 1
     assert struct.unpack("<I", writes[0].data[:4])[0] == len(writes[0].data) - 4
-    assert [type(one) for one in out] == [SendClient, Send]
+    assert [type(one) for one in out] == [Send, SendClient]

@@ -153,6 +153,8 @@ def test_a_session_is_refused_where_it_would_have_to_leave_unless_there_is_no_wa
     bench = Bench(others=True)
     bench.feed(Received(COORDINATOR_PEER, Serve(2)))
     leave = Received(COORDINATOR_PEER, MoveClients(["elsewhere:1"], 1))
+    if frozen:  # a session is frozen only once its copy is stored
+        brought(bench, frozen=False)
     if leaves and leaves_first:
         bench.feed(leave)
     if leaves and not leaves_first:

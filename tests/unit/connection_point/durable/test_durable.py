@@ -158,7 +158,7 @@ def test_a_session_is_not_begun_where_it_would_have_to_leave_at_once() -> None:
     assert edge.machine.gauges()["durable_sessions"] == 0
 
 
-def test_no_session_comes_to_where_all_are_about_to_go_and_other_clients_do() -> None:
+def test_a_frozen_session_takes_no_login_and_other_sessions_do() -> None:
     before = Bench(others=True)
     connection = greet(before)
     live_here(before, connection)
@@ -169,13 +169,10 @@ def test_no_session_comes_to_where_all_are_about_to_go_and_other_clients_do() ->
     before.drain()
     before.sync()
     bench = before.again()
-    for client_id in ("lab", "another"):
-        connection = greet(bench, client_id)
-        bye = bench.bye(connection)
-        assert (bye.code, bye.reason) == (
-            "unavailable", "the durable sessions of this connection point are about to move",
-        )  # fmt: skip
-    assert not [one for one in bench.to_peers() if isinstance(one[1], FindHome)]
+    live_here(bench, connection := greet(bench))
+    assert bench.bye(connection).code == "unavailable"
+    greet(bench, "another")
+    assert [one.client_id for _, one in bench.to_peers() if isinstance(one, FindHome)][-1:] == ["another"]
     assert bench.login("not durable") not in bench.closed
     assert bench.machine.gauges()["durable_sessions"] == 1
 

@@ -238,7 +238,7 @@ async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_disca
 
         def expire_before_the_write():
             flushed()
-            if parts.session_sender.settled:
+            if any(one.frozen_to is not None for one in parts.resident_sessions):
                 parts.durable_sessions.end(*parts.table.sessions.values())
 
         parts.session_sender.flushed = expire_before_the_write

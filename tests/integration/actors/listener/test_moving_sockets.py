@@ -1,0 +1,122 @@
+"""MQTT devices stay connected while their sockets move between the connection points of a machine."""
+
+import asyncio
+
+import pytest
+
+from actors.listener.socket_passing import SocketPassing
+from cluster.client import connect
+from cluster.messages import CONNECTION_POINT, DivertClients, Peer
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import (
+    DisconnectPacket,
+    Properties,
+    PubackPacket,
+    PubcompPacket,
+    PublishPacket,
+    PubrecPacket,
+    PubrelPacket,
+    Will,
+)
+from cluster.mqtt.reasons import Reason
+from tests.integration.actors.listener.one_address import shared_cluster
+from tests.support.conversation import conversation
+from tests.support.inputs.payloads import metric, sparkplug
+from tests.support.mqtt.device import Device
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.full
+
+PERSISTENT = {"clean_start": False, "properties": Properties(session_expiry_interval=600)}
+both_kinds = pytest.mark.parametrize("kind", [{}, PERSISTENT], ids=["clean", "persistent"])
+
+
+def device_of(cluster, name="device", **fields):
+    return Device().connect(cluster.config.mqtt.port, name, will=Will(f"gone/{name}", b"offline"), **fields)
+
+
+async def replace(cluster):
+    await until(lambda: sum(peer.layer == CONNECTION_POINT for peer in cluster.roles) == 1)
+    (slot,) = [peer.slot for peer in cluster.roles if peer.layer == CONNECTION_POINT]
+    await cluster.admin.replace(CONNECTION_POINT, slot)
+
+
+@both_kinds
+@conversation
+async def test_a_qos_0_stream_stays_whole_through_two_replacements_and_the_will_comes_only_with_the_loss(kind):
+    async with shared_cluster(1) as cluster:
+        sensor, reader = await device_of(cluster, "sensor", **kind), await device_of(cluster, **kind)
+        await reader.subscribe("#")
+        sent = []
+        for _ in range(2):
+            replacing = asyncio.create_task(replace(cluster))
+            while not replacing.done():
+                sent.append(("level", b"%d" % len(sent)))
+                sensor.send(PublishPacket(*sent[-1]))
+                await asyncio.sleep(0.002)
+            await replacing
+        assert [await reader.message() for _ in sent] == sent
+        sensor.drop()
+        assert await reader.message() == ("gone/sensor", b"offline")
+
+
+@both_kinds
+@conversation
+async def test_open_exchanges_aliases_and_half_a_packet_move_with_the_socket(kind):
+    async with shared_cluster(1) as cluster:
+        device, alias = await device_of(cluster, **kind), Properties(topic_alias=1)
+        await device.subscribe("door", "spBv1.0/#?t == 7")
+        device.send(PublishPacket("spBv1.0/g/NBIRTH/n", sparkplug(metric(name="t", alias=1, int=0))))
+        device.send(PublishPacket("door", b"open", 2, packet_id=5, properties=alias))
+        await device.get(PubrecPacket)
+        unanswered = await device.get(PublishPacket)
+        halves = encode(PublishPacket("", b"shut", properties=alias), 5)
+        device._writer.write(halves[:4])
+        await replace(cluster)
+        device._writer.write(halves[4:])
+        assert await device.message() == ("door", b"shut")
+        device.send(PubrelPacket(5), PubrecPacket(unanswered.packet_id))
+        assert (await device.get(PubcompPacket)).packet_id == 5
+        assert (await device.get(PubrelPacket)).packet_id == unanswered.packet_id
+        data = "spBv1.0/g/NDATA/n", sparkplug(metric(alias=1, int=7))
+        device.send(PubcompPacket(unanswered.packet_id), PublishPacket(*data))
+        assert await device.message() == data
+
+
+@conversation
+async def test_returning_clients_reach_their_sessions_without_forwarding():
+    async with shared_cluster() as cluster:
+        for _ in range(8):
+            device = await device_of(cluster, **PERSISTENT)
+            device.send(PublishPacket("level", b"1", 1, packet_id=1))
+            await device.get(PubackPacket)
+            async with connect(cluster.doors[0], client_id="lab", durable=True):
+                assert cluster.gauge(CONNECTION_POINT, "forwarded_clients") == 0
+        assert cluster.gauge(CONNECTION_POINT, "clients_moved") == 0
+
+
+@both_kinds
+@conversation
+async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(kind, monkeypatch, caplog):
+    def refuse(*_):
+        raise ConnectionRefusedError("refused by the test")
+
+    monkeypatch.setattr(SocketPassing, "_connect", refuse)
+    async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="watcher") as watcher:
+        seen, device = await watcher.subscribe('topic starts_with "gone/"'), await device_of(cluster, **kind)
+        replacing = asyncio.create_task(replace(cluster))
+        assert (await device.get(DisconnectPacket)).reason == Reason.USE_ANOTHER_SERVER
+        device = await device_of(cluster, **kind)
+        await replacing
+        device.send(PublishPacket("gone/nobody", b"1"))
+        assert (await anext(seen)).attributes["topic"] == "gone/nobody"
+    assert "sockets cannot be passed to connection point 1: refused by the test" in caplog.text
+
+
+@conversation
+async def test_diverted_devices_reach_the_taker():
+    async with shared_cluster() as cluster:
+        cluster.shells[Peer(CONNECTION_POINT, 0)].perform([DivertClients(1, 12)])
+        for number in range(12):
+            await device_of(cluster, f"device-{number}")
+        await until(lambda: cluster.point(1).gauges()["sessions"] == 12)
