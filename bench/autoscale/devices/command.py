@@ -65,7 +65,9 @@ async def _capacity(options: argparse.Namespace) -> float:
         webhook_receiver(lambda _: None) as url,
         one_machine(options.logs / "capacity", settings(url, None), options.tls) as cluster,
     ):
-        return round(await measure_capacity(cluster, options), 1)
+        capacity = await measure_capacity(cluster, options)
+    assert capacity * 2 * options.message_ms < 1000, f"{capacity:.0f} messages/s: the throttle has no effect"
+    return round(capacity, 1)
 
 
 async def _trial(options: argparse.Namespace) -> Trial:

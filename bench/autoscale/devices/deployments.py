@@ -46,6 +46,7 @@ def settings(webhook: str, policy: Path | None) -> dict[str, Any]:
     return {
         "autoscaler": policy and str(policy.resolve()),
         "users": "users.yaml",
+        "web": {"port": 0},
         "conditions": {"quiet": f"exists {POWER} then silent {SILENT_S}s per topic"},
         "sinks": {"hook": {"filter": f"exists condition or {POWER} > {HIGH_POWER_W}", "webhook": {"url": webhook}}},
         # The throttle must not block the other layers, and it stretches an overloaded turn to seconds.

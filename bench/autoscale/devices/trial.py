@@ -126,12 +126,12 @@ class Trial:
         self.results["added_machine_share"] = timeline.share_of(node.address, time.time())
         self.results["spread_with_added_machine"] = timeline.spread(time.time())
 
-        def slices_left() -> int:
-            return sum(one.host == node.address for one in timeline.samples[-1].slices)
-
-        await self._admin.drain(node.address, wait=False)
-        await self._phase("drain", 0, lambda: not slices_left())
-        self.results["slices_on_drained_machine"] = slices_left()
+        drain = asyncio.create_task(self._admin.drain(node.address))
+        if await self._phase("drain", 0, drain.done):
+            drain.result()  # raises if the drain was refused
+        drain.cancel()
+        await self._sample("drain")
+        self.results["slices_on_drained_machine"] = sum(one.host == node.address for one in timeline.samples[-1].slices)
 
     def _offer(self, load: float) -> None:
         self._fleet.rate = load * self._options.capacity / MESSAGES_PER_REPORT

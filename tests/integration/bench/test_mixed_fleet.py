@@ -3,10 +3,13 @@
 import asyncio
 import json
 import math
+import ssl
 
+import msgspec
 import pytest
 
 from bench.common.brokers import command_of, command_process
+from bench.common.certificates import certificates
 from bench.common.servers import LOOPBACK, serving, unused_port
 from bench.fleet.mixed import MixedFleet, main
 from tests.support.outside import needs_programs
@@ -46,6 +49,30 @@ def test_mosquitto_passes_with_outages_and_reconnects():
 
     with mosquitto(port := unused_port()):
         asyncio.run(scenario(port))
+
+
+@pytest.mark.full
+def test_a_clean_reconnect_over_tls_publishes_no_will_and_readings_are_timed(tmp_path):
+    files, authority = certificates(str(tmp_path))
+    tls, port = ssl.create_default_context(cafile=authority), unused_port()
+    settings = {"client_port": {"port": 0, "tls": msgspec.to_builtins(files)}, "mqtt": {"port": port}}
+
+    async def scenario():
+        async with (
+            command_process("edge", str(tmp_path), **settings),
+            MixedFleet(port, 18, host="localhost", tls=tls) as fleet,
+        ):
+            await passed(fleet)
+            await fleet.reconnect_cleanly(0)
+            await passed(fleet)
+            await fleet.run(rounds=1)
+            counts = (await passed(fleet)).counts
+        assert (counts["wills"], counts["reconnects"]) == (0, len(fleet.clients))
+        readings = [one for one in fleet.ledger.entries if one.message.kind == "reading"]
+        assert len(fleet.ledger.latencies["delivery"]) == len(readings) > 0
+        assert len(fleet.ledger.latencies["puback"]) == sum(one.sender.qos for one in readings)
+
+    asyncio.run(scenario())
 
 
 def test_a_broker_without_persistence_loses_sessions_and_commands():
