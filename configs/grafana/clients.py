@@ -37,6 +37,30 @@ CLIENTS = Row(
             width=8,
         ),
         Panel(
+            "Spread of clients",
+            "Each connection point's share of the logged-in clients.",
+            (Query(f"{total('sessions', by='slot')} / scalar(clamp_min({total('sessions')}, 1))", POINT),),
+            unit="percentunit",
+            kind="stacked",
+            width=8,
+        ),
+        Panel(
+            "Forwarded clients",
+            "Clients that are connected to this connection point while another has their session. Both work for them.",
+            (Query(total("forwarded_clients", by="slot"), POINT),),
+            width=8,
+        ),
+        Panel(
+            "Moved clients",
+            "Sessions moved to another connection point per second, and MQTT clients that had to reconnect for it.",
+            (
+                Query(rate("clients_moved_total"), "moved"),
+                Query(rate("clients_disconnected_to_move_total"), "disconnected"),
+            ),
+            unit="cps",
+            width=8,
+        ),
+        Panel(
             "Subscriptions",
             "Subscriptions of the clients of each connection point.",
             (Query(total("subscriptions", by="slot", of='layer="connection_point"'), POINT),),
