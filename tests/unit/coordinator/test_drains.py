@@ -6,6 +6,7 @@ import json
 import re
 from collections import Counter
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -413,3 +414,14 @@ async def test_the_only_holder_of_the_configured_port_is_neither_drained_nor_reb
         with pytest.raises(KittiwakeError, match=r"ip-a cannot be drained: .* would close port 7400"):
             await site.admin.drain("a")
         assert not shared.stored.draining
+
+
+@pytest.mark.parametrize(("nodes", "is_pinned"), [("a", False), ("ab", True)])
+@conversation
+async def test_ports_that_are_shared_by_default_pin_slot_zero_only_on_several_machines(monkeypatch, nodes, is_pinned):
+    async with Site(monkeypatch, nodes) as site:
+        shared = site.coordinator._shared
+        record = shared.records["connection_point", 0]
+        record.join = msgspec.structs.replace(record.join, client_address="h:7400", shared_client_address="h:7400")
+        shared.stored.client_addresses[0] = record.join.client_addresses
+        assert site.coordinator.drains.is_pinned(record.node) == is_pinned
