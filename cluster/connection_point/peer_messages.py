@@ -266,11 +266,10 @@ class PeerMessages:
                 parts.interest.serve()
                 parts.availability.serve()
                 self._forwarded.serve()
-            case Drain():
+            case Drain(is_leaving):
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
                 parts.journal.tick()  # no other tick may follow
-                is_leaving = parts.client_departure.is_leaving  # only this connection point stops
                 parts.held_wills.publish_due(everything=not is_leaving)
                 for connection in list(self._table.connections.values()):
                     if is_leaving and connection.is_mqtt:

@@ -351,6 +351,8 @@ class Session:
     overlap: Overlap | None = None
     """The deduplication of a clean MQTT session that is moving, or that `has_arrived` lately."""
     has_arrived: bool = False
+    awaits_socket: bool = False
+    """Whether the session has moved here ahead of its MQTT connection."""
 
     def __post_init__(self) -> None:
         self.queue = self.outbox

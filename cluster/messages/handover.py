@@ -40,6 +40,8 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     """The serialised rule state."""
     replays: bytes = b""
     """The serialised positions of the subscriptions with `since`."""
+    brings_socket: bool = False
+    """Whether the client's connection is on its way to the receiver too."""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):

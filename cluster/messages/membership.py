@@ -120,6 +120,9 @@ class ClientsMoved(Message, frozen=True, array_like=True, tag=66, gc=False):
 class Drain(Message, frozen=True, array_like=True, tag=30, gc=False):
     """Coordinator to connection points: the cluster is shutting down, so disconnect all clients with a Bye frame."""
 
+    only_this_one: bool = False
+    """Whether only the receiver stops, because its clients have not moved in time. They are expected back."""
+
 
 class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
     """Coordinator to connection points, with a store: the machines to probe when the store does not answer."""

@@ -20,7 +20,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Final
+from contextlib import suppress
+from typing import Final, cast
 
 import msgspec
 
@@ -182,6 +183,12 @@ class MqttConnection:
     def is_leaving(self) -> bool:
         """Whether the client's DISCONNECT waits."""
         return bool(self._waiting) and isinstance(self._waiting[-1], DisconnectPacket)
+
+    def skip_to_disconnect(self) -> None:
+        """Apply a waiting DISCONNECT of a connection that cannot continue, because it decides about the will."""
+        if self.is_leaving:
+            with suppress(ViolationError):
+                self._handle(cast("DisconnectPacket", self._waiting.pop()))
 
     def subscriptions(self) -> list[Subscribe]:
         """Return the frames with which another connection point continues a clean session's subscriptions."""

@@ -207,7 +207,7 @@ class PacketReader:
 
     def _checked(self, properties: Properties, topic: str) -> str:
         """Validate a PUBLISH's properties, and return its topic with any alias resolved."""
-        if properties.subscription_identifier and self._allowed is _TO_SERVER:
+        if properties.subscription_identifier and self._allowed == _TO_SERVER:
             raise protocol_error("a client's PUBLISH has a subscription identifier")  # [3.3.4-6]
         alias = properties.topic_alias
         if alias is None:

@@ -184,8 +184,9 @@ class Login:
         assert self._membership.view is not None, "clients are let in before a view"
         older = self._table.by_client_id.get(hello.client_id)
         # The older connection's queued packets are handled first. The login is then tried again.
-        if older is not None and connection.is_mqtt and self._takeovers.must_wait(connection, older):
-            self._takeovers.after_packets(older, partial(self._enter_later, connection, hello))
+        former = self._session_of(hello.client_id)
+        if former is not None and connection.is_mqtt and self._takeovers.must_wait(connection, former):
+            self._takeovers.after_packets(former, partial(self._enter_later, connection, hello))
             return
         if older is not None and older.instance != hello.instance and self._may_be_overtaken(connection, older):
             raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
@@ -223,7 +224,7 @@ class Login:
         """Create or resume the session of a client that has been admitted, here or before a move."""
         window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
-        session.connection = connection.number
+        session.connection, session.awaits_socket = connection.number, False
         session.instance = hello.instance
         session.knows_past = hello.past
         session.knows_folds = hello.durable_folds if hello.durable else hello.folds
@@ -245,6 +246,13 @@ class Login:
         opened = SessionOpened(hello.client_id, session.key, hello.instance, connection.is_relocating)
         self._out.append(Send(COORDINATOR_PEER, opened))
         return session
+
+    def _session_of(self, client_id: str) -> Session | None:
+        """Return the client's connected session, or else its durable one."""
+        durable = self._resident_sessions.find(client_id)
+        return self._table.by_client_id.get(
+            client_id, None if durable is None else self._table.sessions[durable.number]
+        )
 
     def _may_be_overtaken(self, connection: Connection, older: Session) -> bool:
         if connection.number >= 0 or connection.is_mqtt:  # only forwarded clients have negative numbers

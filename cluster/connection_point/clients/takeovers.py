@@ -7,8 +7,8 @@ first. So CONNACK waits until the old connection is closed and its will is ackno
 2. A TakeoverBarrier follows on the same lanes. The coordinator routes it through each connection point that has a
    session of the client, and finally back to the sender. Each holds the barrier until its wills are acknowledged.
 
-The old connection may itself have packets that wait, if the device sent them without waiting for CONNACK. It is taken
-over only when these are handled.
+The old connection may itself have packets that wait, if the device sent them without waiting for CONNACK, or while the
+connection moves. It is taken over only when these are handled.
 
 Every wait ends after WAIT_MS, so a crashed process delays a login but cannot prevent it.
 """
@@ -69,7 +69,8 @@ class Takeovers:
 
         def finish() -> None:
             self._closing.discard(older.client_id)
-            if older.connection == number and number in self._table.connections:
+            is_same = older.connection == number or older.has_arrived  # a socket has replaced its stand-in
+            if is_same and older.connection in self._table.connections:
                 close()
 
         self._closing.add(older.client_id)
@@ -128,6 +129,8 @@ class Takeovers:
             action()
 
     def _is_busy(self, session: Session) -> bool:
+        if session.awaits_socket:
+            return True
         connection = None if session.connection is None else self._table.connections.get(session.connection)
         if connection is None or not connection.is_mqtt:
             return False

@@ -298,7 +298,8 @@ class DurableSessions:
         """Publish the MQTT will messages that are due. During a recovery they stay on disk."""
         if not self._membership.recovering:
             for durable in self.deadlines:
-                self._mqtt_sessions.publish_will_if_due(durable)
+                if not (durable.will_hold_s and self._client_departure.takes_none):  # its client cannot log in here
+                    self._mqtt_sessions.publish_will_if_due(durable)
 
     @property
     def has_delayed(self) -> bool:

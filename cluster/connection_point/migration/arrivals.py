@@ -35,7 +35,7 @@ class _StandIn(ClientEndpoint):
 
     def __init__(self, unanswered: int) -> None:
         self.unanswered = unanswered
-        self.has_failed = self.is_reported = False
+        self.has_failed = self.is_reported = self.is_declined = False
 
     def send(self, frame: ServerFrame) -> None:
         self.unanswered -= isinstance(frame, Done)
@@ -89,6 +89,7 @@ class Arrivals:
         parts.connections.add(connection)
         session = parts.login.attach(connection, hello)
         session.greeting, session.overlap, session.rules.coming = (False, []), Overlap(is_taker=True), ComingState()
+        session.awaits_socket = True
         self._turns.submit(connection, offer.subscriptions)
 
     def _close(self, key: tuple[int, int]) -> None:
@@ -118,8 +119,11 @@ class Arrivals:
             if connection.session is not None and connection.session.overlap is not None:
                 buffered += connection.session.overlap.buffered_bytes
             is_late = parts.clock.now_ms - connection.since_ms > 2 * STEP_MS
-            if stand_in.has_failed or is_late or buffered > BUFFERED_BYTES:
+            if stand_in.has_failed or is_late or buffered > 2 * BUFFERED_BYTES:
                 self._close(key)
+            elif buffered > BUFFERED_BYTES and not stand_in.is_declined:
+                stand_in.is_declined = True  # the giver withdraws the offer, unless the socket is on its way
+                parts.channel.send(key[0], AboutOffer(key[1], False))
             elif not stand_in.unanswered and not stand_in.is_reported:
                 stand_in.is_reported = True
                 parts.channel.send(key[0], AboutOffer(key[1], True))
@@ -155,12 +159,15 @@ class Arrivals:
             return
         connection.session, connection.counted, former.session, former.counted = session, former.counted, None, ""
         session.connection, session.greeting, session.has_arrived = connection.number, None, True
+        session.awaits_socket = False
         parts.connections.remove(former)
         parts.connections.traces.attach(connection)
         self._close(state.offer)
         parts.sessions.welcome(session, False, [])
         for chunk in filter(len, [*state.unsent, *session.overlap.take_over(state.marks)]):
             session.outbox.push(chunk)
+        if session.guard is not None:  # the permission has changed during the move
+            session.outbox.sift(session.guard.admitted)
         session.rules.coming = ComingState(state.rules)
         parts.fold_moves.move_over(session, is_whole=True)
         self._table.touched[session.key & SESSION_MASK] = session

@@ -8,8 +8,8 @@ other SDK clients           themselves, when `client_departure.py` asks them to
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Sequence
-from itertools import islice
 
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -28,6 +28,8 @@ UNNOTICED, RESUMES, RECONNECTS = range(3)
 BATCH = 250
 FORWARDED_MS = 1000
 """How long a client is forwarded before its session follows. A device that only reports and sleeps is gone by then."""
+PASSES, PASS_MS = 40, 250
+"""How often a departure tries to move a clean session before it disconnects the client, and at which interval."""
 SPARED_MS = 600_000
 """How long a client that returns here after a disconnect is not disconnected again for the sake of balance."""
 
@@ -59,8 +61,9 @@ class ClientMoves:
         self._clean = connection_sender
         self._disconnected: dict[str, int] = {}
         """When each client was last disconnected for the sake of balance, oldest first."""
-        self._tried_ms: dict[int, int] = {}
-        """When the departure first tried to move each clean MQTT session, by connection number."""
+        self._to_move: deque[Connection] = deque()
+        """The clean MQTT sessions that a departure has yet to try in its current pass."""
+        self._passes = self._pass_ms = self._reported_ms = 0
         self._turn = 0
 
     @property
@@ -132,22 +135,29 @@ class ClientMoves:
         while self._disconnected and now_ms - self._disconnected[first := next(iter(self._disconnected))] > SPARED_MS:
             del self._disconnected[first]
         if not self._departure.is_leaving or self._membership.recovering:
-            self._tried_ms.clear()
+            self._to_move.clear()
+            self._passes = self._pass_ms = 0
             return
-        moving = {move.connection.number for move in self._clean.moves.values()}
-        waiting = (
-            (one, one.session)
-            for one in self._table.connections.values()
-            if one.is_mqtt and one.session is not None and one.session.durable is None and one.number not in moving
-        )
-        for connection, session in list(islice(waiting, max(BATCH - len(moving), 0))):
-            takers = [slot for slot in self._membership.others if self._release.can_follow(connection, slot)]
-            is_late = now_ms - self._tried_ms.setdefault(connection.number, now_ms) > STEP_MS // 2
-            if session.greeting is not None:
-                pass
-            elif is_late or not takers:
-                self._clean.begin(connection, session, None)
-            elif is_live(session):
-                self._turn += 1
-                self._clean.begin(connection, session, takers[self._turn % len(takers)])
-        self._turn += not self._turn % 7  # or a batch could meet the same departing taker in every attempt
+        if not self._to_move and not self._clean.moves and now_ms >= self._pass_ms:
+            connections = self._table.connections.values()
+            self._to_move.extend(
+                one for one in connections if one.is_mqtt and one.session and one.session.durable is None
+            )
+            self._pass_ms, self._reported_ms = now_ms + PASS_MS, now_ms
+            self._turn = self._passes = self._passes + bool(self._to_move)  # so that a client meets another taker
+        while self._to_move and len(self._clean.moves) < BATCH:
+            self._leave(self._to_move.popleft())
+            if now_ms - self._reported_ms > STEP_MS // 4:  # the coordinator takes the request for a sign of progress
+                self._reported_ms = now_ms
+                self._departure.after_barrier(lambda: None)
+
+    def _leave(self, connection: Connection) -> None:
+        session = connection.session
+        if session is None or session.greeting is not None:
+            return
+        takers = [slot for slot in self._membership.others if self._release.can_follow(connection, slot)]
+        if self._passes > PASSES or not takers:
+            self._clean.begin(connection, session, None)
+        elif is_live(session):
+            self._turn += 1
+            self._clean.begin(connection, session, takers[self._turn % len(takers)])

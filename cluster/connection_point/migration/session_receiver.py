@@ -5,6 +5,7 @@
                source's, so that they follow the source's backlog.
     finishing  HandSession has arrived, and its data is being written in one journal batch.
     (home)     The data is on disk, and the session belongs here. The coordinator is notified first, then the source.
+               That waits for a connection that moves too, so that neither side leaves while its socket is in flight.
 
 After a crash, the receiver restores the persisted sessions and reports them as held again, and the source repeats its
 unanswered requests. The receiver discards its copy on KeepSession, or when the source leaves the view. A source leaves
@@ -25,6 +26,7 @@ from cluster.connection_point.durable import DurableSession, HeldSubscription, S
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import FoldResumption
@@ -115,8 +117,10 @@ class SessionReceiver:
         self._opening: dict[str, ArrivingSession] = {}
         """The arrivals that have not been reported as held."""
         self._taken: dict[str, tuple[int, int]] = {}
-        """By client id: (source, attempt id) of completed migrations that the coordinator has not confirmed."""
+        """By client id: (source, attempt id) of completed migrations that the source does not know of yet."""
         self._notified_ms = 0
+        self._confirmed: dict[str, int] = {}
+        """Since when each of those that the coordinator has confirmed waits for its socket."""
 
     def restore(self) -> None:
         """Resume the incoming session migrations that were on disk at the restart."""
@@ -224,7 +228,7 @@ class SessionReceiver:
             self._answer(sender, message.handover, client_id, "unknown")
             return
         session, durable = arrival.session, arrival.session.as_durable
-        arrival.finishing = True
+        arrival.finishing, session.awaits_socket = True, message.brings_socket
         durable.take_over(message.state, message.deliveries, _entries_decoder.decode(message.entries), message.marks)
         self._replays.take_over(session, message.replays)
         if session.folds:
@@ -255,14 +259,22 @@ class SessionReceiver:
     def home_known(self, message: HomeFound) -> None:
         """Let the source delete a migrated session, once the coordinator has recorded that it is now stored here."""
         if message.home == self._membership.slot and message.client_id in self._taken:
-            source, handover = self._taken.pop(message.client_id)
-            durable = self._resident_sessions.find(message.client_id)
-            if durable is not None:
-                durable.is_known_here = True
-            self._answer(source, handover, message.client_id, "taken")
+            self._confirmed.setdefault(message.client_id, self._clock.now_ms)
+            self._complete(message.client_id)
+
+    def _complete(self, client_id: str) -> None:
+        if (durable := self._resident_sessions.find(client_id)) is not None:
+            session = self._table.sessions[durable.number]
+            if session.awaits_socket and self._clock.now_ms - self._confirmed[client_id] <= STEP_MS:
+                return
+            durable.is_known_here, session.awaits_socket = True, False
+        del self._confirmed[client_id]
+        self._answer(*self._taken.pop(client_id), client_id, "taken")
 
     def step(self) -> None:
         """Report to the sending connection point which incoming sessions now have their subscriptions active."""
+        for client_id in list(self._confirmed) if self._confirmed else ():
+            self._complete(client_id)
         for client_id, arrival in list(self._opening.items()) if self._opening else ():
             session = arrival.session
             if self._membership.recovering or not session.subscriptions.in_force:

@@ -152,8 +152,7 @@ class SessionSender:
 
     def _keep_marks(self) -> None:
         sessions = [hand.session.as_durable for hand in self._hands.values()]
-        are_needed = any(one.marks is None and one.publishers.digests != b"" for one in sessions)
-        marks = MarksByDigest(self._watermarks if are_needed else Watermarks(1))
+        marks = MarksByDigest(self._watermarks, [one.publishers for one in sessions if one.marks is None])
         for durable in sessions:
             durable.keep_marks(marks.of(durable.publishers))
 
@@ -248,13 +247,23 @@ class SessionSender:
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
         assert durable.marks is not None, "a session is handed over before it is frozen"
-        marks = MarksByDigest(durable.marks).of(durable.publishers)
+        marks = MarksByDigest(durable.marks, [durable.publishers]).of(durable.publishers)
         encoded, folds, replays = (
             msgspec.msgpack.encode(entries),
             moved_folds(hand.session),
             moved_positions(hand.session),
         )
-        message = HandSession(hand.handover, durable.client_id, state, deliveries, encoded, marks, folds, replays)
+        message = HandSession(
+            hand.handover,
+            durable.client_id,
+            state,
+            deliveries,
+            encoded,
+            marks,
+            folds,
+            replays,
+            connection is not None and connection.is_relocating,
+        )
         self._channel.send(hand.receiver, message)
 
     def _start_over(self, slot: int) -> None:

@@ -7,6 +7,8 @@ connected, and the coordinator reports the client's return.
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 from cluster.config import Config
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
@@ -19,6 +21,9 @@ from cluster.users.gate import Gate, LoggedIn
 from cluster.users.permission import Permission
 from cluster.wire.frames import PublishAgain
 from cluster.wire.mqtt_state import DetachedPublication
+
+AT_ONCE = 2000
+"""Maximum number of wills that are published in one second."""
 
 
 class HeldWills:
@@ -39,7 +44,7 @@ class HeldWills:
         self._gate = gate
         self._publishers = publishers
         self._finished = finished
-        self.held: dict[str, tuple[int, LoggedIn, DetachedPublication]] = {}
+        self.held: OrderedDict[str, tuple[int, LoggedIn, DetachedPublication]] = OrderedDict()
         """By client id, oldest first: since when, the login, and the will."""
 
     @property
@@ -53,7 +58,11 @@ class HeldWills:
         if durable is not None and durable.mqtt is not None:
             durable.mqtt.will_hold_s = max(self._settings.will_hold_s, at_least_s)
         protocol = connection.endpoint.mqtt
-        for frame in protocol.login.will_frames() if protocol is not None and protocol.login.is_in else ():
+        if protocol is None or not protocol.login.is_in:
+            return
+        if durable is None:
+            protocol.skip_to_disconnect()
+        for frame in protocol.login.will_frames():
             assert isinstance(frame, PublishAgain), "a will is a detached publication"
             login = connection.login or LoggedIn(connection.permission, connection.client_id)
             self.held.pop(connection.client_id, None)
@@ -72,7 +81,7 @@ class HeldWills:
 
     def publish_due(self, *, everything: bool = False) -> None:
         """Publish the wills whose clients have not returned in time."""
-        while self.held:
+        for _ in range(len(self.held) if everything else min(len(self.held), AT_ONCE)):
             client_id, (since_ms, login, will) = next(iter(self.held.items()))
             if not everything and self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s:
                 return
