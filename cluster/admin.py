@@ -8,7 +8,6 @@ async with launch(config) as broker:
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, cast
 
@@ -170,7 +169,7 @@ class Admin:
         timeout_s: float | None = None,
         progress: Callable[[Document], None] = lambda result: None,
     ) -> Document:
-        """Move clients until the connection points have an even load. Measuring the load takes two seconds.
+        """Move clients until the connection points have an even load. Measuring the load takes 2 to 10 s.
 
         Args:
             plan: Whether only to return the moves that would come first.
@@ -184,7 +183,7 @@ class Admin:
         Raises:
             KittiwakeError: The timeout expired, which does not stop the moves.
         """
-        arguments = {"id": secrets.token_hex(8), "plan": plan}
+        arguments = {"id": str(asyncio.get_running_loop().time()), "plan": plan}  # equal ids only share a result
         result, reported = await self._request("rebalance", arguments), None
         try:
             async with time_limit(timeout_s):

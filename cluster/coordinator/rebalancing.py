@@ -36,6 +36,8 @@ CLIENTS_MIN, BUSY_MIN = 100, 0.5
 """With fewer clients in the cluster and no connection point this busy, the load is too small to measure unasked."""
 RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
 """The duration of a measurement during a run, and its minimum duration between runs."""
+CONFIRM_MS, CERTAIN = 8000, 6
+"""A run measures again for this long, unless the imbalance is CERTAIN times the noise. Real traffic comes in bursts."""
 PATIENCE = 3
 """The number of successive measurements in which a connection point must be overloaded to start a run."""
 RECONNECT_MS = 8000
@@ -49,16 +51,17 @@ REQUESTS_KEPT = 32
 
 
 def plan_shares(
-    measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], tolerance: float
+    measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], tolerance: float, deviations: float = 2
 ) -> dict[int, list[Share]]:
     """Return each giver's shares, or nothing if no load exceeds `tolerance` times the mean or is below half of it.
 
-    The second test fills a connection point that was added to many, which are then barely above the mean.
+    The second test fills a connection point that was added to many, which are then barely above the mean. A load
+    within `deviations` times the noise of the mean counts as even.
     """
     # A saturated connection point slows its clients, which hides some demand. A factor with a step would oscillate.
     factors = {slot: 1 + max(busy[slot] - 0.8, 0) for slot in measured.keys() - hot_slots(measured)}
     loads = {slot: measured[slot].load * factors[slot] for slot in sorted(factors)}
-    mean, noise = fmean(loads.values()), 1.5 * max(measured[slot].noise for slot in loads)
+    mean, noise = fmean(loads.values()), deviations * max(measured[slot].noise for slot in loads)
     if all(mean / 2 <= load <= tolerance * mean or abs(load - mean) <= noise for load in loads.values()):
         return {}
     shares: dict[int, list[Share]] = {}
@@ -210,7 +213,7 @@ class Rebalancing:
         watch_ms = max(WATCH_INTERVAL_MS, *(one.sessions // 2 for one in self._measured.values()))
         self._after(RUN_INTERVAL_MS if self._is_attentive() else watch_ms, self._measure)
 
-    def _plan(self) -> None:
+    def _plan(self, *, is_confirmed: bool = False) -> None:
         measured, busy = self._measured, {slot: self._busy(slot) for slot in self._slots}
         shares = plan_shares(measured, busy, EVEN if self._rounds else UNEVEN)
         self._is_lopsided = bool(plan_shares(measured, busy, LOPSIDED))
@@ -223,6 +226,9 @@ class Rebalancing:
                 self._await_interval()
                 return
             self._is_running = True
+        elif shares and not is_confirmed and not plan_shares(measured, busy, EVEN, CERTAIN):
+            self._after(CONFIRM_MS, lambda: self._measure(lambda: self._plan(is_confirmed=True)))
+            return
         if not shares and (hot := hot_slots(measured)):
             self._end("uneven", f"one client causes most of the load of connection_point {hot[0]}")
         elif not shares:

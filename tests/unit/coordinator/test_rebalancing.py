@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import itertools
 from types import SimpleNamespace
 
@@ -26,7 +28,9 @@ from cluster.messages import (
     Tick,
 )
 from cluster.messages.rebalancing import MeasureLoad, RebalancingMessage, ShedClients
+from cluster.testing import LocalCluster
 from tests.support.cluster.coordinator import Control
+from tests.support.conversation import simulated
 
 STEP_MS = 250
 
@@ -143,7 +147,7 @@ def test_a_saturated_giver_is_relieved_until_the_demand_is_even():
     model.add(48, 40)
     model.add(22, 40, slot=1)
     model.command("scale", connection_points=4)
-    model.run(20)
+    model.run(30)
     assert max(one.demand for one in model.points) <= 1.1 * 700
     moved = len(model.moved)
     model.run(25)
@@ -156,6 +160,38 @@ def test_the_tenth_connection_point_is_filled_too():
         model.add(20, slot=slot)
     model.rebalance()
     assert model.counts() == 10 * [18]
+
+
+def test_a_few_chance_messages_during_a_request_move_nothing():
+    model = Model()
+    model.add(10, 6)
+    model.add(10, 3, slot=1)
+    model.command("rebalance", id="a")
+    model.run(3)
+    model.rates[:10] = 10 * [3]
+    assert (model.rebalance()["state"], model.moved) == ("even", [])
+
+
+@pytest.mark.full
+@simulated
+async def test_real_conditions_and_sdk_clients_move_and_miss_nothing():
+    async with LocalCluster() as cluster, contextlib.AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(cluster.connect(f"c{number}")) for number in range(8)]
+        for number in range(4):
+            await clients[0].define(f"high{number}", "exists n then when n < 0 per all")
+        subscriptions = [await one.subscribe("exists n") for one in clients[1:]]
+        await cluster.admin.scale(connection_points=2)
+        rebalanced, sent = asyncio.create_task(cluster.admin.rebalance()), 0
+        while not rebalanced.done():
+            await clients[0].publish({"n": sent})
+            await asyncio.sleep(0.05)
+            sent += 1
+        assert rebalanced.result()["state"] == "even"
+        moved = [one["client_id"] for one in (await cluster.admin.clients())["clients"] if one["connection_point"]]
+        assert len(moved) == rebalanced.result()["moved"]
+        assert {one.startswith("condition/") for one in moved} == {True, False}
+        for one in subscriptions:
+            assert [(await anext(one)).attributes["n"] for _ in range(sent)] == list(range(sent))
 
 
 def test_every_kind_of_client_spreads():
