@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 
 from actors.admin_client import open_admin
+from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 
@@ -25,7 +26,7 @@ def reporting_load(config: Config, name: str) -> Iterator[None]:
 
 
 async def _report(config: Config, name: str) -> None:
-    admin = None
+    admin: Admin | None = None
     while True:
         begun_s, used_s = time.monotonic(), time.process_time()
         await asyncio.sleep(REPORT_S)

@@ -31,7 +31,9 @@ async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, br
             await roof.publish({"n": n, "__proto__": "\u202e" + HOSTILE, HOSTILE: 2**63 + 1})
         console.write_output()
         await console.cluster.admin.scale(matchers=2)
+        await console.cluster.admin._report_load("sinks", 0.93)
         await press(page, "link", "Cluster")
+        await expect(page.get_by_role("row", name="sinks")).to_contain_text("93")
         await expect(main).to_contain_text("Matchers 1 → 2")
         await expect(page.get_by_role("row", name="dropped from a full queue").get_by_role("cell").last).to_have_text(
             "4"
