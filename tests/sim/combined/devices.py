@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
+from cluster.messages import ClientPassable
 from cluster.mqtt import packets
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import Properties
@@ -26,7 +27,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, client):
         self._client, self._reader = client, PacketReader(1 << 20, version=client.version)
         self.began, self.will, self.unanswered = client.run.now, None, []
-        self.is_in = self.is_over = self.said_goodbye = self.is_processed = False
+        self.is_in = self.is_resumed = self.is_over = self.said_goodbye = self.is_processed = False
         self.changed = asyncio.Event()
 
     def connection_made(self, transport):
@@ -51,7 +52,7 @@ class Connection(asyncio.Protocol):
         self.changed.set()
 
     def connection_lost(self, error):
-        self.is_over = True
+        self.is_over, self.ended = True, self._client.run.now
         self.changed.set()
 
     async def until(self, condition):
@@ -63,6 +64,9 @@ class Connection(asyncio.Protocol):
 
 
 class MqttClient:
+    is_plain = False
+    """Whether its socket can be passed to another process, unlike one with TLS."""
+
     def __init__(self, run, name, login, *, is_persistent):
         self.run, self.name, self.login, self.is_persistent = run, name, login, is_persistent
         self.version = run.rng.choice((4, 5, 5))
@@ -76,10 +80,12 @@ class MqttClient:
         while True:
             connection = Connection(self)
             try:
-                self.run.network.open(connection, "mqtt")
+                socket = self.run.network.open(connection, "mqtt")
             except ConnectionRefusedError:
                 await asyncio.sleep(0.2)
                 continue
+            if self.is_plain:
+                self.run.network.feed(socket.peer, ClientPassable(socket.number))
             self.connections.append(connection)
             will = connection.will = self.will()
             expiry = expiry_s if self.is_persistent and self.version == 5 else None
@@ -115,7 +121,7 @@ class Device(MqttClient):
         super().__init__(run, name, login, is_persistent=run.rng.random() < 0.6)
         self._ledger, self._sizes, self._left = ledger, sizes, []
         self._in_flight, self._released, self._packet_id = {}, set(), 0
-        self.wills = []
+        self.wills, self.is_plain = [], run.sometimes("plain", 0.7)
 
     def _message(self, level, *, retain):
         topic = f"dev/{self.login.user}/{level}"
@@ -233,6 +239,8 @@ class Device(MqttClient):
         for connection in self._left:
             if self.login.token_role and run.now - connection.began > run.token_s - 1:
                 continue
+            if connection.socket.was_expelled and not self.is_plain and "moves" in run.features:
+                continue  # it was disconnected to move, before it could leave
             is_calm = connection.is_processed and run.was_calm(connection.began)
             owed = [*connection.unanswered] if is_calm and not run.crashes else []
             if connection.said_goodbye:

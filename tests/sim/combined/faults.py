@@ -25,7 +25,7 @@ TYPICAL_WRITES = {
     "move": (journal.SaveMark, journal.EndSession),
 }
 """The writes that a fault causes. Its ambush usually waits for these, and otherwise for any four kinds."""
-DELAYING = ("scale", "move", "ageing", "one-process", "conditions", "cut", "stalled-lane")
+DELAYING = ("scale", "move", "moves", "ageing", "one-process", "conditions", "cut", "stalled-lane")
 """The faults, apart from crashes, that may delay ordinary traffic."""
 
 
@@ -48,17 +48,20 @@ class Faults:
         }
         for workload in workloads:
             kinds |= workload.faults
-        self._kinds = {name: fault for name, fault in kinds.items() if name in run.features}
-        self._begun = set()
+        self.kinds = {name: fault for name, fault in kinds.items() if name in run.features}
+        self._begun = run.features & {"moves"}
+        self.network.fails_to_pass = self._fails_to_pass
         if "slow-disks" in run.features:
             self.network.on_store.append(self._write_slowly)
 
     async def play(self):
         run, rng = self.run, self.rng
-        weights = [3 if "aim" in run.features and name in TYPICAL_WRITES else 1 for name in self._kinds]
-        names = rng.choices(list(self._kinds), weights, k=rng.choice((2, 3, 5))) if self._kinds else []
+        weights = [3 if "aim" in run.features and name in TYPICAL_WRITES else 1 for name in self.kinds]
+        names = rng.choices(list(self.kinds), weights, k=rng.choice((2, 3, 5))) if self.kinds else []
         async with asyncio.TaskGroup() as group:
             await asyncio.sleep(0.4)
+            if "moves" in run.features:
+                group.create_task(run.moves.play())
             for name in sorted(run.features & {"conditions", "one-process"}) + names:
                 run.note(f"fault: {name}")
                 self._begun.add(name)
@@ -66,7 +69,7 @@ class Faults:
                     typical = TYPICAL_WRITES.get(name) if rng.random() < 0.9 else None
                     group.create_task(self._ambush(typical or rng.sample(get_args(journal.Write), 4), name))
                     await asyncio.sleep(0)
-                if (coroutine := self._kinds[name]()) is not None:
+                if (coroutine := self.kinds[name]()) is not None:
                     group.create_task(coroutine)
                 await asyncio.sleep(
                     rng.choice((0.002, 0.02, 0.3, 0.6, 1.2))
@@ -166,6 +169,11 @@ class Faults:
             self.assembly.report(int(self.run.now * 1000), 200_000 if is_busy else 2_000)
             self.network.wake()
             await asyncio.sleep(0.2)
+
+    def _fails_to_pass(self):
+        fails = self.run.has_faults and self.run.sometimes("failed-pass", 0.4)
+        self.run.has_outages |= fails
+        return fails
 
     def _write_slowly(self, peer, _):
         if self.run.has_faults and self.network.stalled[peer] < self.run.now - 0.01:

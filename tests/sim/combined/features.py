@@ -6,10 +6,12 @@ the acknowledgements that would show a hole in the first.
 
 from __future__ import annotations
 
+import random
+
 import click
 
 FEATURES = {
-    # Workloads. A seed without the other two has traffic.
+    # Workloads. A seed without another has traffic.
     "traffic": 0.5, "conditions": 0.06, "sources": 0.06,
     # The traffic's clients and messages
     "sdk-publisher": 0.5, "devices": 0.5, "sdk-session": 0.4, "mqtt-session": 0.5, "clean-session": 0.15, "group": 0.12,
@@ -27,18 +29,22 @@ FEATURES = {
     # A check that the product fails by design: a crash may undo a retained value that was seen but not acknowledged.
     "strict-retained": 0,
 }  # fmt: skip
+MOVES = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15}
+"""These are drawn from a random stream of their own, so a run without them does not depend on them."""
+FEATURES |= MOVES
 
 
-def draw(rng, forced):
+def draw(seed, rng, forced):
     """Return a seed's features. With `forced`, `a,b` replaces them, and `+a,-b` adds and removes some."""
-    features = {name for name, chance in FEATURES.items() if rng.random() < chance}
+    own = random.Random(f"moves {seed}")
+    features = {name for name, chance in FEATURES.items() if (own if name in MOVES else rng).random() < chance}
     words = [word for word in forced.split(",") if word]
     if unknown := [word for word in words if word.lstrip("+-") not in FEATURES]:
         raise click.UsageError(f"unknown features: {unknown}")
     features = {word for word in words if word in FEATURES} or features
     features |= {word[1:] for word in words if word[0] == "+"}
     features -= {word[1:] for word in words if word[0] == "-"}
-    if not features & {"conditions", "sources"}:
+    if not features & {"conditions", "sources", "fleet"}:
         features.add("traffic")
     for needed in (("sdk-publisher", "devices"), ("sdk-session", "mqtt-session", "clean-session", "group")):
         fallback = rng.choice(needed[:2])

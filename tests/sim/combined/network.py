@@ -30,10 +30,11 @@ class Socket(asyncio.Transport):
     """A client's connection. Bytes arrive in order, late and in pieces; None in a queue is the close of that side.
 
     was_lost: it broke, or the broker closed it, before the client's own close was read.
+    was_expelled: the broker closed it while it took it for open, even if the client had left by then.
     latency_s: the delay towards the client. If it is None, the client gets nothing more, not even the close.
     """
 
-    name, latency_s, arrival = "", 0, 0
+    name, latency_s, arrival, was_expelled = "", 0, 0, False
 
     def __init__(self, network, peer, number, protocol):
         super().__init__()
@@ -130,6 +131,9 @@ class Network:
         """Until when relayed messages are lost and must be retransmitted, by the slots of sender and receiver."""
         self.on_store = []
         """Callbacks with a slice and the writes that it has just requested."""
+        self.on_instruction, self.interruptions = [], []
+        """Callbacks with a slice and each of its instructions, and those to call once before the next delivery."""
+        self.fails_to_pass, self._diverted = lambda: False, {}
         self.assembly = kind(config, self._output, self.time_us)
         self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
         self._tick()
@@ -145,18 +149,24 @@ class Network:
         if not serving:
             raise ConnectionRefusedError
         self._count += 1
-        socket = self.sockets[self._count] = Socket(self, self.rng.choice(serving), self._count, protocol)
+        peer = self.rng.choice(serving)
+        if speaks and self._diverted.get(peer) and (sibling := self._diverted[peer].pop()) in serving:
+            peer = sibling
+        socket = self.sockets[self._count] = Socket(self, peer, self._count, protocol)
         self.feed(socket.peer, m.ClientConnected(socket.number, "127.0.0.1", "", speaks))
         socket.name = name
         protocol.connection_made(socket)
         return socket
 
-    def client(self, client_id, **options):
+    def client(self, client_id, *, is_plain=False, **options):
         """Return an SDK client that is not connected yet."""
 
         def connector(address=None):
             async def connect(factory):
-                return self.open(factory(), address=address, name=client_id)
+                socket = self.open(factory(), address=address, name=client_id)
+                if is_plain:
+                    self.feed(socket.peer, m.ClientPassable(socket.number))
+                return socket
 
             return connect
 
@@ -202,6 +212,7 @@ class Network:
         socket = self.sockets.get(number)
         if socket is None or socket.latency_s is None:
             return
+        socket.was_expelled |= data is None
         if socket.latency_s or socket.arrival >= self.loop.time():
             socket.arrival = max(self.loop.time() + socket.latency_s, socket.arrival + 1e-6)
             self.loop.call_at(socket.arrival, socket.arrive, data)
@@ -210,15 +221,51 @@ class Network:
 
     def _instruct(self, peer, instructions):
         for one in instructions:
+            for callback in self.on_instruction:
+                callback(peer, one)
             if type(one) in (m.PauseClient, m.ResumeClient) and one.connection in self.sockets:
                 self.sockets[one.connection].is_paused = type(one) is m.PauseClient
                 self.sockets[one.connection].wake()
+            elif type(one) is m.PassClient:
+                self._pass(peer, one)
+            elif type(one) is m.DivertClients:
+                self._diverted[peer] = [peer._replace(slot=one.slot)] * one.sockets
             elif type(one) is m.Store:
                 for callback in self.on_store:
                     callback(peer, one.writes)
             relay = one.message if type(one) is m.Send else None
             if type(relay) is not m.Relay or self.lossy[relay.sender, relay.receiver] <= self.loop.time():
                 yield one
+
+    def _pass(self, giver, order):
+        """Pass a socket to a sibling, or back if that fails. It is lost if the process that holds it dies."""
+        self._count += 1
+        number, incarnations, taker = self._count, self.assembly.incarnations, giver._replace(slot=order.slot)
+        if socket := self.sockets.pop(order.connection, None):
+            self.sockets[number], socket.number, socket.is_paused = socket, number, True
+            socket._up.extendleft(filter(None, [order.unread]))
+        self.loop.call_soon(self.feed, giver, m.ClientClosed(order.connection))
+
+        def hold(holder, then):
+            if socket:
+                socket.peer = holder
+            incarnation, delay_s = incarnations.get(holder), self.rng.choice((0.0002, 0.002, 0.002, 0.1))
+            self.loop.call_later(delay_s, lambda: incarnations.get(holder) == incarnation and then(holder))
+
+        def adopt(holder):
+            if not self.parts()[holder].availability.may_serve:
+                hold(holder, adopt)
+                return
+            if socket:
+                socket.is_paused = False
+                socket.wake()
+            self.feed(holder, m.ClientConnected(number, "127.0.0.1", "", "mqtt" * bool(order.state), state=order.state))
+            if number not in self.sockets:
+                self.feed(holder, m.ClientClosed(number))
+            elif holder == taker:
+                self.feed(holder, m.ClientPassable(number))
+
+        hold(giver, lambda _: hold(taker if taker in incarnations and not self.fails_to_pass() else giver, adopt))
 
     def _sync(self, peer):
         if (full_s := self.full[peer] - self.loop.time()) > 0:
@@ -240,6 +287,8 @@ class Network:
         self._is_due = False
         assembly, rng, now = self.assembly, self.rng, self.loop.time()
         while rng.random() > 0.02:
+            while self.interruptions:
+                self.interruptions.pop()()
             moving = [lane for lane in assembly.lanes if self.stalled[lane] <= now]
             if moving and rng.random() < 0.9:
                 assembly.deliver(*rng.choice(moving))

@@ -21,7 +21,9 @@ from tests.sim.client import require
 from tests.sim.combined.conditions import Conditions
 from tests.sim.combined.faults import Faults
 from tests.sim.combined.features import draw
+from tests.sim.combined.fleet import WILL_HOLD_S, Fleet
 from tests.sim.combined.messages import PAYLOAD_RULES
+from tests.sim.combined.moves import Moves
 from tests.sim.combined.network import DatedLoop, Network
 from tests.sim.combined.roles import BOSS, PASSWORD, Edition, History, Rights
 from tests.sim.combined.sources import Sources
@@ -32,7 +34,7 @@ from tests.support.users.tokens import token
 
 PATIENCE_S = 90
 """Simulated time within which all required messages must arrive."""
-WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources}
+WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet}
 """Each has `start`, `finish` for its final checks, and `faults`, which maps features to its own faults."""
 
 
@@ -45,7 +47,7 @@ class Run:
 
     def __init__(self, seed, trace, forced=""):
         self.rng = rng = random.Random(seed)
-        self.features = features = draw(rng, forced)
+        self.features = features = draw(seed, rng, forced)
         self._loop, self._trace, self._patches, self._tasks = asyncio.get_running_loop(), trace, ExitStack(), []
         self.note(f"features: {','.join(sorted(features))}")
         kind = CheckedAssembly if "references" in features else Assembly
@@ -55,7 +57,7 @@ class Run:
         self.history, self.token_s = History([Edition({"boss": Rights()}, {"boss": "boss"})]), rng.choice((4, 3600))
         self._workloads = [workload(self) for name, workload in WORKLOADS.items() if name in features]
         self.patch(machine, "HOUSEKEEPING_MS", rng.choice((200, machine.HOUSEKEEPING_MS)))
-        self.faults = Faults(self, self._workloads)
+        self.faults, self.moves = Faults(self, self._workloads), Moves(self)
 
     def _config(self):
         rng, features = self.rng, self.features
@@ -64,11 +66,11 @@ class Run:
         self.note(f"layers: {sizes}")
         return config.Config(
             layers=config.Layers(**sizes),
-            mqtt=config.MqttSettings(payloads=PAYLOAD_RULES),
+            mqtt=config.MqttSettings(payloads=PAYLOAD_RULES, will_hold_s=WILL_HOLD_S),
             client_limits=ClientLimits(partial_frame_ms=1000),
             client_port=config.ClientPort(shared="shared-port" in features),
             timing=config.Timing(client_ping_ms=1000 if "shared-port" in features else None),
-            transitions=config.Transitions(move_clients_ms=rng.choice((500, 5000))),
+            transitions=config.Transitions(move_clients_ms=30_000 if "fleet" in features else rng.choice((500, 5000))),
             processes=config.ProcessSettings(split_after_s=0.01, merge_after_s=0.01),
             durable=config.Durable(publisher_away_s=10 if "ageing" in features else 3600),
             folding=config.FoldingSettings(divide_keys=rng.choice((1, 8))),
@@ -106,7 +108,7 @@ class Run:
             return self.password(login)
 
         options |= {"user": login.user, "password": password} if "users" in self.features else {}
-        return self.network.client(f"{login.user}/{name}", **options)
+        return self.network.client(f"{login.user}/{name}", is_plain=self.sometimes("plain", 0.7), **options)
 
     def socket(self, name=""):
         """Return a random connection, of an SDK client whose id contains `name`, or None."""
@@ -167,7 +169,7 @@ class Run:
             await self.faults.play()
             self.is_active = False
             await asyncio.gather(*(one.finish() for one in self._workloads))
-            await self.settled(self._unrest)
+            await self.settled(lambda: self._unrest() or self.moves.unrest())
             if isinstance(self.network.assembly, CheckedAssembly):
                 self.network.assembly.check_sent()
             for task in self._tasks:

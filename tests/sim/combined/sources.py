@@ -229,6 +229,7 @@ class Device(MqttClient):
     def __init__(self, world):
         super().__init__(world.run, "device", BOSS, is_persistent=world.run.rng.random() < 0.6)
         self._world, self._flag, self._is_subscribed = world, None, False
+        self.is_plain = world.run.sometimes("plain", 0.7)
 
     async def act(self):
         while True:

@@ -71,6 +71,7 @@ class Subscriber(MqttClient, Session):
 
     def __init__(self, ledger, name, login, *, is_persistent=True, account=None):
         super().__init__(run := ledger.run, name, login, is_persistent=is_persistent)
+        self.is_plain = run.sometimes("plain", 0.7)
         self.version = 5 if "expiry" in run.features else self.version
         self.account = account = account or Account(ledger, name, login)
         topics = "$share/work/" * account.is_group + "dev/#" + "?part == 1" * bool(account.only_part)

@@ -1,0 +1,188 @@
+"""The workload of devices that are moved between connection points, and must notice no more than the manual allows.
+
+* Without a fault, a plain TCP device is never disconnected, and a clean subscriber only by scaling. A connection gets
+  each message once and in order, even with QoS 0, and its rule counts each once.
+* A will is published at most once, and never for a connection that is still open.
+* Without a fault, it is published if the device dies or stays away, and not if we disconnected it and it returns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from math import inf
+
+from cluster.mqtt import packets
+from tests.sim.client import require
+from tests.sim.combined.devices import MqttClient
+from tests.sim.combined.messages import Message
+from tests.sim.combined.roles import BOSS
+
+WILL_HOLD_S = 8
+ALL, SHARED, COUNTED = "fleet/+", "$share/all/fleet/+", "where/* then show count() as seen, last(n) as n/fleet/+"
+
+
+class Fleet:
+    def __init__(self, run):
+        self.run, self.messages, self.wills, self.shared = run, [], Counter(), Counter()
+        self._members = [Member(self, f"f{at}") for at in range(run.rng.choice((1, 2, 3, 4)))]
+        self.faults = {"fleet": lambda: run.rng.choice(self._members).interrupt()}
+
+    async def start(self):
+        watcher = await self.run.client("undertaker", durable=True, max_deliver=10**6)
+        self.run.spawn(self._watch(await watcher.subscribe("topic == 'gone'", wakes=False)))
+        self._acting = [self.run.spawn(one.act()) for one in self._members]
+        await asyncio.sleep(0.5)
+
+    async def _watch(self, subscription):
+        async for one in subscription:
+            self.run.note(f"the will {one.content} is published")
+            require(one.redelivered or not self.wills[one.content], f"will: {one.content} is published twice")
+            self.wills[one.content] += 1
+
+    def _missing(self):
+        sharing = [one for member in self._members if member.topics == SHARED for one in member.connections]
+        for member in self._members:
+            if (last := member.connections[-1]).is_over or member.topics is None:
+                continue
+            if member.topics == SHARED and any(one.is_over for one in sharing):
+                continue
+            got = self.shared if member.topics == SHARED else member.got
+            if owed := [one.number for one in self.messages if one.number not in got and self._is_owed(one, member)]:
+                return f"{member.name} at {last.socket.peer} never gets {owed}"
+        return None
+
+    def _is_owed(self, message, member):
+        is_calm = not self.run.has_outages
+        is_accepted = message.outcome or (is_calm and not message.stream.socket.was_lost)
+        return is_accepted and message.sent > member.since and (is_calm or message.qos)
+
+    async def finish(self):
+        run = self.run
+        await run.settled(lambda: run.moves.unrest() or self._missing())
+        for task, member in zip(self._acting, self._members, strict=True):
+            task.cancel()
+            last = member.connections[-1]
+            require(last.is_over or not self.wills[last.will.payload], f"will: {member.name} is still connected")
+            member.leave()
+        await asyncio.sleep(1)
+        verdicts = [pair for member in self._members for pair in member.verdicts()]
+        await run.settled(
+            lambda: run.moves.unrest() or [f"no will {will}" for will, due in verdicts if due and not self.wills[will]]
+        )
+        await asyncio.sleep(0.5)
+        unwanted = [will for will, due in verdicts if not due and self.wills[will]]
+        require(not unwanted, f"will: {unwanted} were published for devices that returned or said goodbye")
+        for member in self._members:  # or their queues would stay
+            member.is_persistent = False
+            await member.connect()
+
+
+class Member(MqttClient):
+    """Publishes steadily and never retransmits. `since` is when its current connection's subscription was confirmed."""
+
+    def __init__(self, fleet, name):
+        super().__init__(run := fleet.run, name, BOSS, is_persistent=run.rng.random() < 0.5)
+        self._fleet, self.is_plain, self._qos = fleet, run.sometimes("plain", 0.7), run.rng.randrange(3)
+        self.topics = run.rng.choice((None, None, ALL, ALL, ALL, SHARED, COUNTED))
+        self.since, self.got, self._last, self._count, self._quitted = inf, set(), {}, None, []
+        run.note(f"{name}: plain {self.is_plain}, persistent {self.is_persistent}, QoS {self._qos}, {self.topics}")
+
+    def will(self):
+        return Message(0, BOSS, {"topic": "gone"}, f"{self.name}.{len(self.connections)}".encode())
+
+    async def act(self):
+        run = self.run
+        while True:
+            self.since, self.got, self._last, self._count = inf, set(), {}, None
+            connection = await self.connect()
+            if self.topics:
+                connection.send(packets.SubscribePacket(1, (packets.TopicRequest(self.topics, self._qos),)))
+            while not connection.is_over and connection not in self._quitted:
+                if run.is_active:
+                    self._publish(connection)
+                await asyncio.sleep(run.rng.random() * (0.1 if run.moves.is_fresh else 0.8))
+            if connection not in self._quitted and not run.has_outages:
+                require(not self.is_plain, f"noticed: the plain device {self.name} is disconnected")
+                is_harmless = self.is_persistent or self.since == inf or run.upheavals
+                require(is_harmless, f"noticed: the clean subscriber {self.name} is disconnected")
+            while connection.said_goodbye and connection.socket.number in run.network.sockets:
+                await asyncio.sleep(0.01)  # or the next CONNECT could overtake the DISCONNECT
+            if connection.is_over and run.rng.random() < 0.25:
+                return run.note(f"{self.name} stays away")
+
+    def _publish(self, connection):
+        number, qos = len(self._fleet.messages), self.run.rng.choice((self._qos, self._qos, 0))
+        self.run.note(f"{self.name} publishes {number} with QoS {qos}")
+        self._fleet.messages.append(Message(number, BOSS, {}, qos=qos, stream=connection, sent=self.run.now))
+        payload = json.dumps({"n": number}).encode()
+        connection.send(packets.PublishPacket(f"fleet/{self.name}", payload, qos, packet_id=qos and number + 2))
+
+    def interrupt(self):
+        """Leave, or connect again while the old connection is still open."""
+        if self.run.rng.random() < 0.7:
+            self.leave()
+        elif (connection := self.connections[-1]).is_in and not connection.is_over:
+            self.run.note(f"{self.name} takes its own connection over")
+            self._quitted.append(connection)
+
+    def leave(self):
+        if not (connection := self.connections[-1]).socket.is_closing():
+            if connection.is_in and self.run.rng.random() < 0.3:
+                connection.said_goodbye = True
+                connection.send(packets.DisconnectPacket())
+            self.run.note(f"{self.name} leaves{' with DISCONNECT' * connection.said_goodbye}")
+            self._quitted.append(connection)
+            connection.socket.close()
+
+    def verdicts(self):
+        """Yield the wills whose fate is certain, each with whether it is due."""
+        entered = [one for one in self.connections if one.is_in]
+        for one, following in zip(entered, [*entered[1:], None], strict=False):
+            is_last = one is self.connections[-1]
+            if self.run.has_outages:
+                # A crash loses the will of a clean session, and one that is not stored yet.
+                if is_last and not one.said_goodbye and all(at < one.began - 1 for at in self.run.upheavals):
+                    yield one.will.payload, True
+            elif one in self._quitted and (self.is_plain or not one.socket.was_expelled):
+                yield one.will.payload, not one.said_goodbye
+            elif is_last and not one.said_goodbye:
+                yield one.will.payload, True
+            elif one not in self._quitted and following and following.began < one.ended + WILL_HOLD_S - 2:
+                yield one.will.payload, False
+
+    def receive(self, connection, packet):
+        match packet:
+            case packets.SubackPacket():
+                require(max(packet.reasons) < 0x80, f"liveness: {self.name} gets {packet}")
+                self.since = self.run.now if connection is self.connections[-1] else self.since
+            case packets.PubackPacket() | packets.PubrecPacket():
+                message = self._fleet.messages[packet.packet_id - 2]
+                require(not packet.reason and not message.outcome, f"noticed: {self.name} gets {packet}")
+                message.outcome = "accepted"
+                if message.qos == 2:
+                    connection.send(packets.PubrelPacket(packet.packet_id))
+            case packets.PubrelPacket():
+                connection.send(packets.PubcompPacket(packet.packet_id))
+            case packets.PublishPacket() if connection is self.connections[-1]:
+                self._take(json.loads(packet.payload))
+                if packet.qos:
+                    connection.send((packets.PubackPacket, packets.PubrecPacket)[packet.qos - 1](packet.packet_id))
+
+    def _take(self, values):
+        run, values = self.run, values.get("attributes", values)
+        run.note(text := f"{self.name} gets {values}")
+        run.deliveries += 1
+        message = self._fleet.messages[number := values["n"]]
+        if self.topics == SHARED:
+            self._fleet.shared[number] += 1
+        if message.sent > self.since and not (self.topics == SHARED and run.has_outages):
+            require(number not in self.got, f"duplicate: {text} twice")
+            is_in_order = self._last.get(message.stream, -1) < number or self.topics == SHARED
+            require(is_in_order, f"order: {text} after {self._last.get(message.stream)}")
+            if self.topics == COUNTED:
+                require(self._count in (None, values["seen"] - 1), f"results: {text} after {self._count}")
+            self._last[message.stream] = number
+        self._count = values.get("seen") if message.sent > self.since else None
+        self.got.add(number)

@@ -1,0 +1,115 @@
+"""Moves random sessions between connection points, and aims faults at each step of a move.
+
+A step is the first message, write or passed socket of its kind from a connection point since the move began. So the
+faults also reach the steps that the protocol gains later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import permutations
+
+from cluster import messages as m
+from cluster.connection_point.channel import PeerChannel
+from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
+
+STEPS = 28
+"""About as many as the longest moves have."""
+
+
+class Moves:
+    def __init__(self, run):
+        self.run, self.rng, self.network = run, run.rng, run.network
+        self._pair, self._steps, self._target, self._began = (), set(), 0, -1
+        if "moves" in run.features:
+            send = PeerChannel.send
+            run.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
+            self.network.on_instruction.append(self._instructed)
+
+    @property
+    def is_fresh(self):
+        """Whether a move has just begun, so that traffic is worth its cost."""
+        return self.run.now < self._began + 0.6
+
+    async def play(self):
+        run, rng = self.run, self.rng
+        for _ in range(rng.choice((2, 4, 6))):
+            parts, serving = self.network.parts(), sorted(self.network.assembly.serving)
+            if len(serving) < 2:
+                run.faults.resize(connection_points=rng.choice((2, 3)))
+            elif run.sometimes("move", 0.3):
+                self._aim(*rng.sample(serving, 2))
+                run.faults.resize(replace=[[CONNECTION_POINT, self._pair[0].slot]])
+            else:
+                for giver, taker in rng.sample([*permutations(serving, 2)], rng.choice((1, 1, 2))):
+                    self._move(parts[giver], giver, taker)
+            await asyncio.sleep(rng.choice((0.02, 0.3, 0.8, 1.5)))
+
+    def _move(self, parts, giver, taker):
+        moves, share = parts.client_moves, self.rng.choice((0.4, 1))
+        if moves.is_busy or taker.slot not in parts.membership.view.connection_points:
+            return
+        able = [one for one in parts.table.sessions.values() if moves.disruption(one, taker.slot) is not None]
+        if chosen := [one for one in able if self.rng.random() < share]:
+            self.run.note(f"{[one.client_id for one in chosen]} move from {giver} to {taker}")
+            self._aim(giver, taker)
+            moves.move(chosen, taker.slot, "" if "shared-port" in self.run.features else f"in-process:{taker.slot}")
+            self.network.feed(giver, m.Drained())
+
+    def _aim(self, *pair):
+        self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now
+
+    def _relayed(self, channel, _, message):
+        self._step(Peer(CONNECTION_POINT, channel._membership.slot), message)
+
+    def _instructed(self, peer, one):
+        if type(one) is m.Store:
+            for write in one.writes:
+                self._step(peer, write)
+        elif type(one) is m.Send and one.peer == COORDINATOR_PEER:
+            self._step(peer, one.message)
+        elif type(one) in (m.PauseClient, m.PassClient, m.CloseClient):
+            self._step(peer, one)
+
+    def _step(self, peer, what):
+        step = f"{peer}: {type(what).__name__} {getattr(what, 'word', '')}"
+        if peer in self._pair and step not in self._steps and self.run.has_faults:
+            self._steps.add(step)
+            self.run.note(f"step {len(self._steps)} of the move, {step}")
+            if len(self._steps) == self._target:
+                self.network.interruptions.append(self._strike)
+
+    def _strike(self):
+        run, rng, faults = self.run, self.rng, self.run.faults
+        kind = rng.choice(("crash", "crash", "disk", "coordinator", "other")) if "aim-moves" in run.features else ""
+        victims = rng.choice((self._pair[:1], self._pair[1:], self._pair[:1], self._pair[1:], self._pair))
+        if kind == "crash":
+            faults.crash(*victims)
+        elif kind == "disk":
+            run.note(f"the disk of {victims[0]} stalls")
+            self.network.stall(victims[0], 0.401)
+            if rng.random() < 0.7:
+                self.network.loop.call_later(0.4, faults.crash, *victims)
+        elif kind == "coordinator":
+            run.note("the coordinator restarts")
+            faults.restart_coordinator()
+        elif kind == "other":
+            faults.crash(rng.choice(sorted(self.network.assembly.roles.keys() - self._pair) or [None]))
+        elif among := [faults.kinds[name] for name in ("fleet", "wills", "scale") if name in faults.kinds]:
+            rng.choice(among)()
+
+    def unrest(self):
+        """Return what is left of moves, or None."""
+        for peer, parts in self.network.parts().items():
+            machine = self.network.assembly.roles[peer].machine
+            kinds = {
+                "forwarded devices": any(one.client.connection.is_mqtt for one in machine._forwarded.homes.values()),
+                "held wills": parts.held_wills.held,
+                "departures": parts.client_moves.is_busy or parts.client_departure._has_waiting(),
+                "arrivals": machine._mqtt.arrivals or machine._arrivals.stand_ins,
+                "suspended devices": any(one._protocol._suspension for one in machine._mqtt.clients.values()),
+                "closed sockets": (parts.connections.sockets | machine._mqtt.clients).keys() - self.network.sockets,
+            }
+            if left := [kind for kind, found in kinds.items() if found]:
+                return f"{peer} still has {left}"
+        return None
