@@ -103,12 +103,14 @@ from cluster.messages.events import (
 from cluster.messages.forwarded import AboutClient, FromClient, ToClient
 from cluster.messages.handover import (
     AboutHandover,
+    AboutOffer,
     AboutSession,
     BringSession,
     FoldsTaken,
     HandFolds,
     HandSession,
     KeepSession,
+    OfferClient,
 )
 from cluster.messages.ids import (
     ACCESS_POINT,
@@ -221,7 +223,15 @@ from cluster.messages.publications import (
     Result,
     Run,
 )
-from cluster.messages.rebalancing import RebalancingMessage
+from cluster.messages.rebalancing import (
+    ChooseClients,
+    ClientsChosen,
+    LoadMeasured,
+    MeasureLoad,
+    RebalancingMessage,
+    Share,
+    ShedClients,
+)
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
 from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
 from cluster.messages.relay import FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
@@ -336,6 +346,7 @@ __all__ = [
     "AboutClient",
     "AboutHandover",
     "AboutMetrics",
+    "AboutOffer",
     "AboutSession",
     "AboutValid",
     "Acknowledge",
@@ -362,6 +373,7 @@ __all__ = [
     "ChangeSessions",
     "ChangeSubscriptions",
     "Changed",
+    "ChooseClients",
     "ClientBegan",
     "ClientBytes",
     "ClientClosed",
@@ -371,6 +383,7 @@ __all__ = [
     "ClientKey",
     "ClientPassable",
     "ClientReads",
+    "ClientsChosen",
     "ClientsMoved",
     "CloseClient",
     "Commit",
@@ -444,12 +457,14 @@ __all__ = [
     "ListClients",
     "ListUnreadPayloads",
     "ListUsage",
+    "LoadMeasured",
     "Loads",
     "Log",
     "Mark",
     "Matched",
     "MatchedRun",
     "MatcherHits",
+    "MeasureLoad",
     "Member",
     "Message",
     "MoveClients",
@@ -458,6 +473,7 @@ __all__ = [
     "Node",
     "Nodes",
     "NotStored",
+    "OfferClient",
     "Offsets",
     "OperatorRequest",
     "OutputCut",
@@ -513,7 +529,9 @@ __all__ = [
     "SessionOpened",
     "SessionTaken",
     "Settled",
+    "Share",
     "SharedRuleSkipped",
+    "ShedClients",
     "SourcesAwake",
     "SourcesChanged",
     "SourcesWanted",

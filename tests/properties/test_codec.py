@@ -44,8 +44,8 @@ def draw(kind: Any, rng: random.Random) -> Any:
         return rng.randbytes(rng.choice((0, 1, 4, 300, 70_000 if rng.random() < 0.05 else 8)))
     if kind is type(None):
         return None
-    if origin is list:
-        return [draw(parts[0], rng) for _ in range(rng.choice((0, 1, 3, 20)))]
+    if origin in (list, frozenset):
+        return origin(draw(parts[0], rng) for _ in range(rng.choice((0, 1, 3, 20))))
     if origin is typing.Literal:
         return rng.choice(parts)
     if origin is tuple and parts[-1] is Ellipsis:

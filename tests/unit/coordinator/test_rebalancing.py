@@ -9,7 +9,10 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
+from actors.commands import rebalance
+from cluster import admin
 from cluster.config import Config, Layers, RebalancingSettings
 from cluster.connection_point.migration import shedding
 from cluster.connection_point.migration.client_moves import RESUMES, UNNOTICED
@@ -270,6 +273,28 @@ def test_rules_move_unless_they_are_divided_or_would_not_fit(is_part, fold_bytes
         model.points[0].table.sessions[key].folds[0] = SimpleNamespace(is_part=is_part)
     model.points[0].gauges = model.points[1].gauges = {"fold_bytes": fold_bytes}
     assert model.rebalance()["moved"] == moved
+
+
+def test_the_command_shows_the_plan_the_progress_and_what_stays_uneven(monkeypatch):
+    async def coordinator(request):
+        model.run(STEP_MS / 1000)
+        return model.machine.ask(request)[0]
+
+    def kittiwake(*words):
+        return CliRunner().invoke(rebalance.rebalance, words)
+
+    monkeypatch.setattr(admin, "DRAIN_POLL_S", 0)
+    monkeypatch.setattr(rebalance, "ask", lambda _, work: asyncio.run(work(admin.Admin(coordinator))))
+    model = Model()
+    model.add(10)
+    assert kittiwake("--plan").stdout.splitlines()[1].split() == ["0", "10", "100%", "5", "to", "1"]
+    done = kittiwake()
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (0, "5 clients moved; the load is even")
+    assert "0 clients moved, 5 to go" in done.stderr
+    model.add(1, 1000)
+    done = kittiwake("--json")
+    assert (done.exit_code, msgspec.json.decode(done.stdout)["state"]) == (1, "uneven")
+    assert kittiwake("--no-wait").stdout == "measuring the load\n"
 
 
 def test_a_full_taker_gets_nothing():
