@@ -474,6 +474,10 @@ class MqttConnection:
             text = f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet"
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
 
+    def restart_timeouts(self, next_tick: TickTime) -> None:
+        """Restart both timeouts in another process, where the copy of the former next tick is never filled in."""
+        self._heard = next_tick
+
     def stalled(self, stalled_ms: int) -> None:
         """Extend both timeouts by the time for which this process did not run."""
         if self._heard is not None and self._heard.now_ms:

@@ -121,6 +121,7 @@ class MqttClients:
         """Continue a connection whose socket has been passed here."""
         protocol, arrival = self.codec.decode(event.state)
         protocol.hold(False)
+        protocol.restart_timeouts(self.next_tick)
         self.arrive(event, protocol, arrival).connection.is_passable = arrival.slot == self.forwarded.membership.slot
 
     def arrive(self, event: ClientConnected, protocol: MqttConnection, arrival: Arrival) -> MqttEndpoint:
