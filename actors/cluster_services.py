@@ -82,8 +82,7 @@ class ClusterServices:
         self._tasks: list[asyncio.Task[None]] = []
         self._repeat(self._send_users, POLL_S)
         if config.is_detached:
-            points = (self._run.policy or {}).get("layers", {}).get("connection_point")
-            environment["connection_points_min"] = None if points is None else points["min_replicas"]
+            environment.setdefault("connection_points_min", None)  # the autoscaler sets it
             self._repeat(self._keep_record, POLL_S)
             self._repeat(self._query_store, FACTS_S)
             self._repeat(self._query_ray, FACTS_S)

@@ -42,7 +42,7 @@ from actors.storage.stored_users import check_stored_users
 from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
-from cluster.config.changes import PAYLOAD_KEYS, changed_document, is_live
+from cluster.config.changes import PAYLOAD_KEYS, POLICY, changed_document, is_live
 from cluster.coordinator.start_gate import SINKS
 from cluster.errors import KittiwakeError
 from cluster.readings.devices import with_devices
@@ -152,19 +152,21 @@ async def _reloaded_settings(config: Config, run: RunFile) -> dict[str, Any]:
         sinks = await asyncio.to_thread(reloaded_sinks, config)
         changes = (await open_admin(config).configuration(with_changes=True))["changes"]
         settings = changed_document(msgspec.convert(settings, Config), changes)
+        settings[POLICY] = changes.get(POLICY)
         settings |= {} if sinks is None else {"sinks": msgspec.to_builtins(sinks)}
     return settings
 
 
 def _changes(run: RunFile, config: Config, policy: ScalingPolicy | None, settings: dict[str, Any]) -> list[str]:
     """Return a warning if the running cluster has other `settings` or another scaling policy."""
+    running = settings.pop(POLICY, None) or run.policy
     keys = list(changed_keys(settings, msgspec.to_builtins(config)))
-    if run.policy is not None and policy is not None:
-        keys += changed_keys(run.policy, msgspec.json.decode(msgspec.json.encode(policy)), "the policy's ")
+    if running is not None and policy is not None:
+        keys += changed_keys(running, msgspec.json.decode(msgspec.json.encode(policy)), "the policy's ")
     if not keys:
         return []
     advice = "; `kittiwake scale` changes layer sizes at once" if any(key.startswith("layers.") for key in keys) else ""
-    is_reloadable = all(is_live(key) or key.startswith(PAYLOAD_KEYS) for key in keys)
+    is_reloadable = all(is_live(key) or key.startswith((*PAYLOAD_KEYS, "the policy's ")) for key in keys)
     commands = "`kittiwake reload`" if is_reloadable else "`kittiwake stop` and then `kittiwake up`"
     return [
         f"NOT APPLIED: the configuration differs from the running cluster's in {', '.join(keys)}. "

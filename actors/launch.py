@@ -219,11 +219,11 @@ def _seal_output(config: Config) -> None:
         seal_output(config, ENDED_S)
 
 
-def with_policy(config: Config) -> tuple[Config, ScalingPolicy | None]:
+def with_policy(config: Config, policy: ScalingPolicy | None = None) -> tuple[Config, ScalingPolicy | None]:
     """Return the configuration as the cluster's processes receive it, and its scaling policy. Raises ConfigError."""
     if not config.directory.is_absolute() and config.ray.address is not None:
         config = msgspec.structs.replace(config, data_directory=str(config.directory.absolute()))
-    policy = None if config.autoscaler is None else load_policy(config.autoscaler)
+    policy = None if config.autoscaler is None else policy or load_policy(config.autoscaler)
     return (config if policy is None else follow(config, policy)), policy
 
 

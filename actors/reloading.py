@@ -27,6 +27,7 @@ from cluster.config import Config, load_config, read_yaml
 from cluster.config.changes import (
     PAYLOAD_KEYS,
     PIPELINE_TABLES,
+    POLICY,
     differing,
     fingerprints,
     is_certificate,
@@ -53,6 +54,8 @@ class Plan(NamedTuple):
     """The keys that a reload applies."""
     restart: list[str]
     """The keys that need a restart."""
+    policy: dict[str, Any] | None = None
+    """The scaling policy in the file, if the cluster can reload one."""
 
 
 class Outcome(NamedTuple):
@@ -106,7 +109,7 @@ def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
     document = msgspec.to_builtins(config) | msgspec.to_builtins(load_edge_settings(path))
     if config.autoscaler is not None:
         with contextlib.suppress(ConfigError):  # reported when the policy is loaded
-            document["the scaling policy"] = repr(read_yaml(config.autoscaler))
+            document[POLICY] = repr(read_yaml(config.autoscaler))
     return fingerprints(document)
 
 
@@ -125,9 +128,11 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         former, written = run.file.fingerprints, _file_fingerprints(config, path)
     else:
         from actors.launch import with_policy
+        from autoscaler.policy import ScalingPolicy
 
         former = running if cluster.is_detached else fingerprints(run.settings or {})
-        written = fingerprints(msgspec.to_builtins(with_policy(config)[0]))
+        started = None if run.policy is None else msgspec.convert(run.policy, ScalingPolicy)  # it set the first sizes
+        written = fingerprints(msgspec.to_builtins(with_policy(config, started)[0]))
         if cluster.is_detached:  # each machine has its own
             written["data_directory"] = former["data_directory"]
     if config.mqtt.devices is not None:
@@ -151,7 +156,7 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
             return key in running and key in wanted
         # The uplink's privacy rules were compiled for the payload rules and conditions that it started with.
         is_compiled = key in PAYLOAD_KEYS or (key.startswith("conditions.") and key in former)
-        return is_live(key) and not (has_uplink and is_compiled)
+        return is_live(key) and key != POLICY and not (has_uplink and is_compiled)
 
     changed = differing(running, wanted)
     # The device table is not in the file.
@@ -159,11 +164,25 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
     return Plan(config, list(filter(can_apply, changed)), [key for key in edited if not can_apply(key)])
 
 
+def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
+    """Add the scaling policy to a plan, if both the cluster and the file have one. Blocking; raises ConfigError."""
+    if running is None or plan.config.autoscaler is None:
+        return plan
+    from autoscaler.policy_file import load_policy
+
+    policy = msgspec.json.decode(msgspec.json.encode(load_policy(plan.config.autoscaler)))
+    restart = [key for key in plan.restart if key not in (POLICY, "autoscaler")]
+    if policy["metrics_interval_s"] != running["metrics_interval_s"]:  # every slice reports at that interval
+        return plan._replace(restart=[*restart, POLICY])
+    return Plan(plan.config, plan.live + [POLICY] * (policy != running), restart, policy)
+
+
 async def plan_reload(cluster: Config, path: str) -> Plan:
     """Return how a file differs from the running cluster. Raises KittiwakeError."""
     run = await asyncio.to_thread(run_file_of, cluster)
     state = await admin_of(run, config=cluster).configuration()
-    return await asyncio.to_thread(_plan, run, cluster, with_current_defaults(state["fingerprints"]), path)
+    plan = await asyncio.to_thread(_plan, run, cluster, with_current_defaults(state["fingerprints"]), path)
+    return await asyncio.to_thread(_with_policy, plan, state.get("policy"))
 
 
 async def reload_file(cluster: Config, path: str) -> Outcome:
@@ -179,7 +198,7 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
     plan = await plan_reload(cluster, path)
     await asyncio.to_thread(check_files, plan.config)
     admin = admin_of(await asyncio.to_thread(run_file_of, cluster), config=cluster)
-    values = values_by_key(msgspec.to_builtins(plan.config))
+    values = values_by_key(msgspec.to_builtins(plan.config)) | {POLICY: plan.policy}
     # The sinks have their own file, which keeps their secrets out of the coordinator's state.
     state = await admin.configuration({key: values.get(key) for key in plan.live if not key.startswith("sinks.")})
     if not cluster.is_detached:

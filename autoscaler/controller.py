@@ -246,6 +246,16 @@ class Controller:
         self._paused = False
         self._apply()
 
+    def use(self, decider: Decider) -> None:
+        """Continue with another policy. Past decisions, the pending request and the operator's overrides remain."""
+        decider.succeed(self._decider)
+        former, self._decider = self.bursting, decider
+        self.bursting = Bursting(decider.policy, former.meters)
+        if decider.policy.burst.partners:
+            self.bursting.reason = former.reason
+            self.bursting.served |= {name: former.served.get(name, 0) for name in self.bursting.served}
+        self._apply()
+
     def _apply(self) -> None:
         policy = self._decider.policy
         self._decider.mode = policy.mode if self._mode is None else self._mode

@@ -30,6 +30,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Mapping
+from statistics import fmean
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -56,6 +57,8 @@ HORIZON_S = 30.0
 """How far ahead to forecast the load until the duration of a resize has been measured."""
 BETWEEN = "between evaluations"
 """The reason reported for not scaling when the next policy evaluation is not due yet."""
+FULL = 0.95
+"""From this utilisation on, a connection point's throughput is its capacity."""
 PLACEMENTS = 50
 """Number of recent resize durations used to choose how far ahead to forecast the load."""
 
@@ -101,6 +104,16 @@ class Decider:
         self._settled_s: float | None = None  # when the last transition ended
         self._evaluated_s: float | None = None
         self._notes: list[str] = []
+
+    def succeed(self, former: Decider) -> None:
+        """Take over what the decider of the previous policy has learned, and begin with a warm-up."""
+        old, new = former.policy, self.policy
+        self.effectiveness.blocks.update(former.effectiveness.blocks)
+        self._placements, self._moving = former._placements, True
+        if old.capacity == new.capacity:
+            self._capacity = former._capacity
+        if all(getattr(old, key) == getattr(new, key) for key in ("forecast", "timezone", "look_back_period_s")):
+            self._forecast = former._forecast
 
     def decide(self, now_s: float, signals: Signals, clock_s: float | None = None) -> Decision:
         """Process one metrics interval and return a decision.
@@ -323,6 +336,10 @@ class Decider:
         seen = self._capacity.predict(decision.layer, decision.size, rate, subscriptions, scene.sizes)
         if seen is None:
             return msgspec.structs.replace(decision, estimate=Estimate(rests_on=rests_on))
+        if decision.layer == CONNECTION_POINT and decision.busy is not None and decision.busy >= FULL and rate:
+            # The capacity is being measured right now, whereas the model takes minutes to notice a slower machine.
+            mean = fmean(scene.history.shares(CONNECTION_POINT))
+            seen = msgspec.structs.replace(seen, utilization=decision.busy, capacity_per_s=rate / mean)
         estimate = Estimate(
             rests_on=rests_on,
             utilization=seen.utilization,

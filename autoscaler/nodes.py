@@ -117,8 +117,8 @@ class NodePlanner:
 
     def __init__(self, *, reserve: bool, window_s: float, settle_s: float) -> None:
         self._reserve = reserve
-        self._window_s = window_s
-        self._settle_s = settle_s
+        self.window_s = window_s
+        self.settle_s = settle_s
         self._now_s = 0.0
         self._clock_s = 0.0
         self._acting = True
@@ -153,7 +153,7 @@ class NodePlanner:
             self._changed_s = self._needed_s = self._now_s
             self._short_s, self._unplaced, self._short_of_cores = None, 0, 0
         self._serving = serving
-        if decision is not None and decision.layers and self._now_s - self._changed_s >= self._settle_s:
+        if decision is not None and decision.layers and self._now_s - self._changed_s >= self.settle_s:
             self._unplaced, self._short_of_cores = decision.unplaced, decision.short_of_cores
         missing, reason = self._shortage(fleet)
         change: Release | Reclaim | None
@@ -238,13 +238,13 @@ class NodePlanner:
             )
             return None
         node = candidates[obstacles.index("")]
-        left_s = self._needed_s + self._window_s - self._now_s
+        left_s = self._needed_s + self.window_s - self._now_s
         postponed = _postponed(signals, decision)
         if left_s > 0 or postponed:
             wait = f"for another {left_s:.0f} s" if left_s > 0 else f"for now ({postponed})"
             self._record("keep", f"{node.name} is not needed, and stays {wait}")
             return None
-        self._record("release", f"{node.name} has not been needed for {self._window_s:g} s")
+        self._record("release", f"{node.name} has not been needed for {self.window_s:g} s")
         return Release(node.id)
 
     def _obstacle(self, signals: Signals, fleet: Fleet, node: FleetNode) -> str:

@@ -30,11 +30,14 @@ from autoscaler.inputs.observer import Observer
 from autoscaler.inputs.signals import Signals
 from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
+from autoscaler.policy_check import contradictions
 from autoscaler.stages.forecast import PolicyForecast
 from cluster.config import STOP_SWAP_STOPS
+from cluster.config.changes import POLICY
+from cluster.config.documents import key_of
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
-from cluster.errors import KittiwakeError
+from cluster.errors import ConfigError, KittiwakeError
 from cluster.messages import Answer, Instruction, OperatorRequest
 from cluster.metrics.series import Series, autoscaler_series
 
@@ -76,7 +79,7 @@ class Autoscaling:
         growth: Growth | None = None,
     ) -> None:
         self._machine = machine
-        self._policy = policy
+        self.policy = policy
         self._store = store or AutoscalerFile(directory)
         self._signals_path = directory / SIGNALS
         self._placeable = placeable
@@ -93,8 +96,34 @@ class Autoscaling:
         self._task: asyncio.Task[None] | None = None
         self._operation: int | None = None
         self._closed = False
-        self._controller = self._new()
+        self._controller = Controller(self._decider(), self._memory)
         machine.autoscaler = self.answer
+        machine.reloads.autoscaler = self
+        self._report_minimum()
+        if POLICY in machine.reloads.changes:  # reloaded under an earlier coordinator
+            self.reload(machine.reloads.changes[POLICY])
+
+    def reload(self, document: object) -> None:
+        """Use this policy from now on. Raises ConfigError, and then keeps the old one."""
+        try:
+            policy = msgspec.convert(document, ScalingPolicy)
+        except msgspec.ValidationError as error:
+            raise ConfigError(f"{POLICY}: {error}") from error
+        if problems := [f"{key_of(path)}: {text}" for path, text in contradictions(policy)]:
+            raise ConfigError(f"{POLICY}: {'; '.join(problems)}")
+        if policy.metrics_interval_s != self.policy.metrics_interval_s:
+            raise ConfigError(f"{POLICY}: metrics_interval_s cannot change while the cluster runs")
+        self.policy = policy
+        self._controller.use(self._decider())
+        self._report_minimum()
+        if self._growth is not None:
+            self._growth.use(policy)
+
+    def _report_minimum(self) -> None:
+        """Let a detached cluster's status warn of a policy that allows a single connection point."""
+        if self._machine.reloads.config.is_detached:
+            points = self.policy.layers.connection_point
+            self._machine.environment["connection_points_min"] = None if points is None else points.min_replicas
 
     def begin(self, shell: Shell) -> None:
         """Start the autoscaler in the background. It runs until the coordinator stops."""
@@ -116,7 +145,7 @@ class Autoscaling:
     # The loop ----------------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        interval_s = self._policy.metrics_interval_s
+        interval_s = self.policy.metrics_interval_s
         loop = asyncio.get_running_loop()
         due_s = loop.time()
         while True:
@@ -128,13 +157,13 @@ class Autoscaling:
                 log.error("the autoscaler failed; restarting it in %.0f s", RETRY_S, exc_info=error)
                 self._trouble = f"{type(error).__name__}: {error}"
                 await asyncio.sleep(RETRY_S)
-                self._controller = self._new()
+                self._controller = Controller(self._decider(), self._memory)
                 self._operation = None
 
     def _tick(self, now_s: float) -> None:
         if self._machine.state is not State.SERVING:
             if self._machine.state is State.GATHERING:  # the first slices may need more nodes
-                self._plan_nodes(now_s, Signals(interval_s=self._policy.metrics_interval_s, epoch=0, sizes={}))
+                self._plan_nodes(now_s, Signals(interval_s=self.policy.metrics_interval_s, epoch=0, sizes={}))
             return
         growth = self._growth
         placeable = self._placeable() if growth is None else growth.planner.placeable(growth.fleet())
@@ -149,7 +178,7 @@ class Autoscaling:
         if decision is not None and decision is not before:
             self._decision_metrics.add(decision)
             self._log_decision()
-        if self._policy.burst.partners:
+        if self.policy.burst.partners:
             self._borrow(signals.interval_s, burst_reason)
         if self._controller.memory() != self._memory:
             self._save_state()
@@ -167,7 +196,7 @@ class Autoscaling:
             log.warning("the autoscaler %s new subscribers to partners: %s", verb, bursting.reason)
         elif former_reason and not bursting.reason:
             log.warning("the autoscaler has ended the burst: new subscribers stay here")
-        valid_ms = round(1000 * (QUOTAS_VALID_S + self._policy.metrics_interval_s))
+        valid_ms = round(1000 * (QUOTAS_VALID_S + self.policy.metrics_interval_s))
         answer = self._ask("burst", {"limits": bursting.limits(acting=acting), "valid_ms": valid_ms})
         if not answer.error:
             bursting.meter(interval_s, msgspec.json.decode(answer.document)["served"])
@@ -222,11 +251,10 @@ class Autoscaling:
             self._controller.ended(operation.state, operation.reason)
         self._operation = None
 
-    def _new(self) -> Controller:
-        policy = self._policy
+    def _decider(self) -> Decider:
+        policy = self.policy
         forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
-        decider = Decider(policy, FittedCapacity(policy.capacity.known), forecast, grow=self._growth is not None)
-        return Controller(decider, self._memory)
+        return Decider(policy, FittedCapacity(policy.capacity.known), forecast, grow=self._growth is not None)
 
     # Files -------------------------------------------------------------------------------------------------------
 
@@ -271,7 +299,7 @@ class Autoscaling:
         count = arguments.get("count", SHOWN)
         if not isinstance(count, int) or isinstance(count, bool) or count < 0:
             raise KittiwakeError(f"count: {count!r} is not a whole number from 0 on")
-        explained = {**document(self._controller, count, self._policy.timezone), "trouble": self._trouble}
+        explained = {**document(self._controller, count, self.policy.timezone), "trouble": self._trouble}
         if self._growth is not None:
             explained["nodes"] = nodes_document(self._growth.planner, count, self._growth.trouble)
         return explained

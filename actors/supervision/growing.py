@@ -59,8 +59,8 @@ class Growth:
         self._request = request
         has_store = self._has_store = config.store.url is not None
         self._coordinators = 2 if has_store or config.ray.spares else 1
-        settle_s = policy.guards.warmup_s + policy.look_back_period_s
-        self.planner = NodePlanner(reserve=has_store, window_s=policy.scale_down_window_s, settle_s=settle_s)
+        self.planner = NodePlanner(reserve=has_store, window_s=0, settle_s=0)
+        self.use(policy)
         self._samples = math.ceil(FOREIGN_S / policy.metrics_interval_s)
         self._unexplained: dict[str, deque[int]] = {}
         """Each node's recent counts of reservations that belong to none of the cluster's live processes."""
@@ -69,6 +69,10 @@ class Growth:
         self._sending: asyncio.Task[None] | None = None
         self.trouble = ""
         """Why the last request did not reach Ray, or an empty string."""
+
+    def use(self, policy: ScalingPolicy) -> None:
+        self.planner.window_s = policy.scale_down_window_s
+        self.planner.settle_s = policy.guards.warmup_s + policy.look_back_period_s
 
     def fleet(self) -> Fleet:
         """Return the machines and the cluster's processes as the node planner counts them."""

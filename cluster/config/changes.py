@@ -33,6 +33,8 @@ The others are promised to connected clients, or must be equal in all layers for
 PAYLOAD_KEYS = ("mqtt.payloads", "mqtt.devices")
 PIPELINE_TABLES = "pipeline.tables"
 """The pipeline's only live key. The others need a new Spark session, or have secrets, which a reload would store."""
+POLICY = "the scaling policy"
+"""The key under which the whole policy is stored among the changes. It is no part of `Config`."""
 _WEB_SOCKET = ("web.enabled", "web.host", "web.port")
 _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
 _LATER_DEFAULTS = [
@@ -105,7 +107,9 @@ def is_live(key: str) -> bool:
     section, _, name = key.partition(".")
     if section in ("conditions", "sinks", "web"):
         return key not in _WEB_SOCKET
-    return key in (*PAYLOAD_KEYS, PIPELINE_TABLES) or name in LIVE_LIMITS.get(section, ()) or is_certificate(key)
+    return (
+        key in (*PAYLOAD_KEYS, PIPELINE_TABLES, POLICY) or name in LIVE_LIMITS.get(section, ()) or is_certificate(key)
+    )
 
 
 def changed_document(config: Config, changes: Changes) -> dict[str, Any]:
@@ -116,6 +120,8 @@ def changed_document(config: Config, changes: Changes) -> dict[str, Any]:
     """
     document: dict[str, Any] = msgspec.to_builtins(config)
     for key, value in changes.items():
+        if key == POLICY:
+            continue
         section, _, name = key.partition(".")
         is_named = section in ("conditions", "sinks")  # a name may contain dots
         *parents, last = (section, name) if is_named else path_of(key)

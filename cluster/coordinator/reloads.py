@@ -6,12 +6,12 @@ discards them, because it reads the configuration file.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
 from cluster.config import Config, config_from
-from cluster.config.changes import changed_document, fingerprints, is_live, with_changes
+from cluster.config.changes import POLICY, changed_document, fingerprints, is_live, with_changes
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
@@ -26,6 +26,16 @@ class ReloadRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     with_changes: bool = False
 
 
+class PolicyUser(Protocol):
+    """The autoscaler, as far as reloads concern it."""
+
+    @property
+    def policy(self) -> msgspec.Struct: ...
+
+    def reload(self, document: object) -> None:
+        """Use this policy from now on. Raises ConfigError, and then keeps the old one."""
+
+
 class Reloads:
     """The configuration in effect.
 
@@ -38,6 +48,7 @@ class Reloads:
         self._roster = roster
         self._conditions = conditions
         self._fingerprints: dict[str, str] = {}
+        self.autoscaler: PolicyUser | None = None
         reload = shared.stored.reload
         self.changes: dict[str, Any] = {} if reload is None else msgspec.json.decode(reload.changes)
         """The settings that have been changed since the cluster started."""
@@ -57,11 +68,18 @@ class Reloads:
             if peer.layer == CONNECTION_POINT and record.accepts_clients and record.reload_version < version
         ]
         document = {"version": version, "fingerprints": self._fingerprints, "waiting": waiting}
+        if self.autoscaler is not None:
+            document["policy"] = msgspec.to_builtins(self.autoscaler.policy)
         return document | {"changes": self.changes} if request.with_changes else document
 
     def _apply(self, changes: dict[str, Any]) -> None:
         shared = self._shared
-        self.config = self._validated(changes)
+        config = self._validated(changes)
+        if POLICY in changes:
+            if self.autoscaler is None:
+                raise ConfigError("the cluster runs without an autoscaler; adding one needs a restart")
+            self.autoscaler.reload(changes[POLICY])
+        self.config = config
         self.changes = self.changes | changes
         self._fingerprints = {}
         version = 1 if shared.stored.reload is None else shared.stored.reload.version + 1

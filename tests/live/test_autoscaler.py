@@ -9,13 +9,16 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import yaml
 
 from actors.launch import Broker, launch
+from actors.reloading import describe_file, difference_lines, reload_file, reloading
 from actors.storage.recording import Recording
 from cluster import connect
-from cluster.config import ClientPort, Config, Metrics, ProcessSettings
+from cluster.config import ClientPort, Config, Metrics, ProcessSettings, load_config
+from cluster.errors import ConfigError
 from tests.live.ray_nodes import ray_cluster
 from tests.live.traffic import traffic
 from tests.support.processes import PATIENT, printed
@@ -98,6 +101,31 @@ def test_it_follows_the_load_and_nothing_is_lost(tmp_path: Path) -> None:
     recorded = [signals for _, signals in Recording(tmp_path / "data" / "signals")]
     assert {signals.sizes["matcher"] for signals in recorded} == {1, 2}
     assert any(signals.delay is not None and sum(signals.delay) for signals in recorded)
+
+
+@pytest.mark.slow
+def test_a_reload_applies_a_changed_policy_and_refuses_an_invalid_one(tmp_path: Path) -> None:
+    policy, path = tmp_path / "lively.yaml", tmp_path / "broker.yaml"
+    policy.write_text(POLICY)
+    ports = {section: {"port": 0} for section in ("client_port", "mqtt", "metrics")}
+    settings = {"data_directory": "data", "autoscaler": policy.name, "timing": msgspec.to_builtins(PATIENT)}
+    path.write_text(yaml.safe_dump(ports | settings))
+    config = load_config(path)
+
+    async def story() -> None:
+        async with launch(config) as broker, reloading(config, describe_file(str(path)), print):
+            assert await reload_file(config, str(path)) == ([], [], [])
+            policy.write_text(POLICY.replace("max_replicas: 2", "max_replicas: many"))
+            with pytest.raises(ConfigError, match=r"lively.yaml:9: layers.matcher.max_replicas"):
+                await reload_file(config, str(path))
+            policy.write_text(POLICY.replace("metrics_interval_s: 0.5", "metrics_interval_s: 0.25"))
+            assert await reload_file(config, str(path)) == ([], ["the scaling policy"], [])
+            policy.write_text(POLICY.replace("max_replicas: 2", "max_replicas: 2\n    min_replicas: 2"))
+            assert await reload_file(config, str(path)) == (["the scaling policy"], [], [])
+            await until_matchers(broker, 2)
+            assert await difference_lines(config, str(path)) == []
+
+    asyncio.run(story())
 
 
 def lightened(directory: Path) -> Path:

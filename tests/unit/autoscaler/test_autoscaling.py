@@ -28,6 +28,7 @@ from autoscaler.policy_file import load_policy
 from autoscaler.stages.gates import cost_per_hour
 from cluster.admin import Admin
 from cluster.config import Config, Layers, load_config
+from cluster.config.changes import POLICY as POLICY_KEY
 from cluster.errors import ConfigError
 from cluster.messages import MATCHER, Answer, Instruction, OperatorRequest, Status, StatusRequest
 from tests.support.autoscaling import layer, policy, seen
@@ -130,6 +131,35 @@ def test_partitions_become_copies_in_one_operation(desk: Desk) -> None:
     desk.tick()
     desk.control.settle()
     assert [len(copies) for copies in desk.control.machine.observed().partitions] == [4]
+
+
+def test_a_reloaded_policy_applies_and_survives_the_autoscaler(desk: Desk, tmp_path: Path) -> None:
+    desk.control.ask("autoscaler", action="mode", mode="advise")
+    desk.tick()
+    larger = policy(layers={"matcher": layer(min_replicas=3)})
+    desk.control.ask("configuration", changes={POLICY_KEY: msgspec.to_builtins(larger)})
+    desk.tick()
+    found = desk.explain(count=9)
+    assert (found["mode"], found["planned"], len(found["decisions"])) == ("advise", {MATCHER: 3}, 2)
+    successor = Autoscaling(desk.control.machine, policy(), tmp_path)
+    successor.close()
+    assert successor.policy == larger
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"mode": "eager"}, "mode"),
+        ({"metrics_interval_s": 0.5}, "metrics_interval_s"),
+        ({"layers": {"matcher": layer(min_replicas=11)}}, "layers.matcher"),
+    ],
+)
+def test_an_invalid_policy_is_refused_with_the_whole_reload(desk: Desk, change: dict[str, Any], words: str) -> None:
+    changes = {POLICY_KEY: msgspec.to_builtins(policy()) | change, "durable.sessions": 7}
+    reloads = desk.control.machine.reloads
+    with pytest.raises(ConfigError, match=words):
+        reloads.answer(msgspec.json.encode({"changes": changes}))
+    assert (desk.autoscaling.policy, reloads.changes, reloads.config.durable) == (policy(), {}, Config().durable)
 
 
 def test_what_the_coordinator_refuses_is_said(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
