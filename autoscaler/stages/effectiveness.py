@@ -19,9 +19,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from autoscaler.grid import PARTITIONS
 from autoscaler.policy import Guards
 from autoscaler.stages.guards import GrowthLimit
-from autoscaler.stages.triggers import Scene
+from autoscaler.stages.triggers import BUSY, Scene
 from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16
@@ -101,6 +102,9 @@ class Effectiveness:
             if now is not None and then is not None and now.utilization > 0:
                 promised = before * then.utilization / now.utilization
                 times = then.capacity_per_s / now.capacity_per_s
+        if times <= 1 and busy >= BUSY and targets.keys() - {PARTITIONS} == {layer}:
+            # The measurements have overruled the model. Without a promise, such growth would never be checked.
+            promised, times = before * size / grown, grown / size
         self._trials[layer] = Trial(now_s, layer, size, grown, before, promised, done, times, rate)
 
     def evaluate(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:

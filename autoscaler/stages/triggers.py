@@ -44,6 +44,8 @@ BUSY = 0.5
 """Below this utilisation, a layer counts as the cause of high latency only if it has a backlog."""
 IDLE = 0.25
 """Below this utilisation, a layer's backlog means that the layer waits for another one."""
+STRAINED = 0.75
+"""From this utilisation on, a connection point is itself late in serving queues and in noticing completed writes."""
 UNEVEN = 1.25
 """Connection points are unevenly loaded if the busiest has this many times the mean load, or twice the lowest."""
 READING_S = 10e-6
@@ -228,13 +230,13 @@ def _hot_point(scene: Scene) -> str:
 def _slow_parties(level: Level, scene: Scene) -> list[str]:
     """Describe the disk and the subscribers, if an objective is missed because they are slow."""
     late = {name: one.value_ms or 0.0 for name, one in level.waits.items() if one.burning}
-    # An overloaded connection point is itself late in serving its queues, and in noticing that a write has ended.
-    if not late.keys() & {PUBACK, QUEUES} or (scene.history.busiest(CONNECTION_POINT).value or 0.0) >= OVERLOADED:
+    if not late.keys() & {PUBACK, QUEUES} or (scene.history.busiest(CONNECTION_POINT).value or 0.0) >= STRAINED:
         return []
     found, write_ms = [], scene.history.write_ms()
     if write_ms > level.target_ms / 2:
         found.append(f"a slow disk or store: writes take {_number(write_ms)} ms")
-    if late.get(QUEUES, 0.0) > 2 * write_ms:  # a persistent session's notifications wait for the disk too
+    # A queue's age includes the routing, and for a persistent session the disk.
+    if late.get(QUEUES, 0.0) > 2 * (write_ms + late.get(ROUTING, 0.0)):
         found.append(f"a slow subscriber: its queue is {_number(late[QUEUES])} ms behind; see `kittiwake clients`")
     return found
 
@@ -394,9 +396,10 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
     rate = level.fast if level.burning == "fast" else level.slow
     reason = f"budget burns {rate:.3g} times too fast ({level.burning} window)"
     blame, why = bottleneck(scene, level)
+    busy = scene.history.busiest(layer).value
     if scene.history.rising:
         blame, why = None, "the load is rising, so waiting for the next interval"
-    busy = scene.history.busiest(layer).value
+        busy = scene.history.busiest_of_late(layer)
     wanted = size + 1 if blame == layer else size if busy is None or busy >= IDLE else 0
     return Proposal(trigger=name, wanted=float(wanted), reason=f"{reason}; {why}")
 

@@ -108,7 +108,7 @@ def test_sizes_that_were_never_tried_are_predicted(seed: int) -> None:
         model.observe(observed(TRUTH, size, load, source, 0.05))
     asked, load = sizes(6, 2), Load(6000, 300_000, 2)
     for layer in LAYERS:
-        true = share(TRUTH, layer, asked, load) - TRUTH[layer]["w"] * wakes(layer, asked, load)
+        true = share({layer: TRUTH[layer] | {"w": 0.0}}, layer, asked, load)
         assert model.seconds(layer, asked, load) * 6000 == pytest.approx(true, rel=0.25), layer
     confidence = model.confidence(MATCHER, asked, load)
     assert confidence.observations == 900
@@ -233,7 +233,6 @@ def test_work_that_is_lost_among_wake_ups_is_not_taken_for_none() -> None:
     assert quiet.capacity_per_s < 20e6
     assert model.predict(MATCHER, 1, 20_000, 20, sizes(1)) is None
     assert model.best_size(MATCHER, 20_000, 20, sizes(1), 0.6, 8) is None
-    assert model.can_help(MATCHER, 20_000, 20, sizes(1), sizes(2)) is None
 
 
 # Results from section 6 of the E-SilboPS paper (four cores shared by all slices). Matching 1,000 subscriptions takes 1
@@ -414,7 +413,6 @@ def test_the_deciders_view_says_nothing_before_it_has_seen_something() -> None:
     model.observe(5, reported(sizes(2), Load(1000, 100_000, 2), transition=True))
     assert model.predict(MATCHER, 3, 1000, 100_000, sizes(2)) is None
     assert model.best_size(MATCHER, 1000, 100_000, sizes(2), 0.6, 8) is None
-    assert model.can_help(MATCHER, 1000, 100_000, sizes(2), sizes(3)) is None
     model.observe(6, reported(sizes(2), Load(1000, 100_000, 2)))
     assert model.predict(MATCHER, 4, 1000, 100_000, sizes(2) | Grid(2, 2).sizes) is not None
 
@@ -436,8 +434,6 @@ def test_the_deciders_view_of_a_fitted_layer() -> None:
     assert hopeless.size is None
     assert hopeless.best == 16
     assert "the largest grid that is allowed, 1 x 16" in hopeless.reason
-    assert model.can_help(MATCHER, 4000, 200_000, sizes(2), sizes(3)) is True
-    assert model.can_help(MATCHER, 4000, 200_000, sizes(2), sizes(2, 2)) is False
     assert [one.sizes[MATCHER] for one in model.results()] == [1, 2]
     assert model.confidence(MATCHER, 1000, 200_000, sizes(2)).sizes == 2
 

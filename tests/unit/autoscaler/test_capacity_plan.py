@@ -39,11 +39,19 @@ def interest(tmp_path: Path) -> Path:
     return path
 
 
+def test_mqtt_devices_need_more_connection_points() -> None:
+    words = ["autoscaler", "plan", "--rate", "50000", "--notifications", "1"]
+    assert "(--mqtt-share 1): 11 keep the busiest" in CliRunner().invoke(main, words).output
+    document = json.loads(CliRunner().invoke(main, [*words, "--mqtt-share", "1", "--json"]).output)
+    assert document["layers"]["connection_point"]["slices"] == 11
+
+
 def test_a_summary_of_interest_is_enough(interest: Path) -> None:
     done = ran("--interest", str(interest), "--policy", str(CONFIGS / "autoscaler.yaml"), "--json")
     assert done.exit_code == 0, done.output
     document = json.loads(done.stdout)
     assert document["load"] == {
+        "mqtt_share": 0,
         "publications_per_s": 9000,
         "subscriptions": 100_000,
         "notifications_per_publication": 20,

@@ -217,7 +217,7 @@ def test_full_cores_hold_no_floor_and_nothing_where_nodes_can_be_added() -> None
     assert decider(adding).decide(0, full).targets == {"matcher": 4}
 
 
-def test_a_forecast_raises_connection_points_only_for_those_who_will_connect() -> None:
+def test_a_forecast_raises_connection_points_only_while_they_share_their_load() -> None:
     section = layer({"type": "utilization", "target": 0.5, "min": 0.3, "max": 0.7})
     made = policy(layers={"connection_point": section})
 
@@ -225,16 +225,16 @@ def test_a_forecast_raises_connection_points_only_for_those_who_will_connect() -
         sizes = {"connection_point": len(shares)}
         return seen(sizes, busy={"connection_point": list(shares)}, publications_per_s=100.0)
 
-    assert targets(decider(made, forecast=Foreseeing(300.0)), (0, of(0.6, 0.6))) == {"connection_point": 3}
+    assert targets(decider(made, forecast=Foreseeing(300.0)), (0, of(0.6, 0.6))) == {"connection_point": 4}
     decision = decider(made, forecast=Foreseeing(300.0)).decide(0, of(0.6, 0.1))
     assert decision.targets == {}
-    assert "new ones find capacity" in only(decision, "connection_point").stages[1].reason
+    assert "one hot client" in only(decision, "connection_point").stages[1].reason
 
 
-def test_one_more_connection_point_is_no_matter_of_tolerance() -> None:
+def test_many_connection_points_grow_by_several() -> None:
     made = policy(layers={"connection_point": layer(max_replicas=20)})
     busy = seen({"connection_point": 12}, busy={"connection_point": 0.9})
-    assert targets(decider(made), (0, busy)) == {"connection_point": 13}
+    assert targets(decider(made), (0, busy)) == {"connection_point": 20}
 
 
 def test_a_size_that_is_held_for_peaks_that_recur_is_said_to_be() -> None:

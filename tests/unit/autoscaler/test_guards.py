@@ -126,7 +126,7 @@ def test_a_growth_under_overload_can_be_judged_without_any_of_the_signals(silent
     """Whichever signals go missing, for one slice or all, the decider still decides and never scales in."""
     made = decider(policy(guards=OFF | {"min_gain": 0.1, "block_s": 9}, layers=dict.fromkeys(LAYERS, layer())))
     first = made.decide(0.0, overloaded(2, 1000.0))
-    assert first.targets == {"matcher": 4, "access_point": 4, "exit_point": 4, "connection_point": 3}
+    assert first.targets == {"matcher": 4, "access_point": 4, "exit_point": 4, "connection_point": 4}
     after = overloaded(4, 1000.0)
     gone = dict.fromkeys(VALUES if silent == "all" else [silent], None) if silent in (*VALUES, "all") else {}
     slices = tuple(msgspec.structs.replace(one, **gone) if one.slot in slots else one for one in after.slices)

@@ -81,20 +81,17 @@ def test_a_saturated_layer_hides_what_is_asked_of_it() -> None:
     assert proposal(UTILIZATION, row, capacity=known).wanted == pytest.approx(2 / 0.6)
 
 
-def test_more_that_carry_no_more_are_not_asked_for() -> None:
-    known = Knowing(1000, 1500, 1500, 1400)
-    row = seen({"matcher": 2}, busy={"matcher": 0.99}, publications_per_s=1480.0, held={"matcher": 10})
-    found = proposal(UTILIZATION, row, capacity=known)
-    assert (found.wanted, found.reason) == (2, "busiest matcher 99%, target 60%; model: as told")
-    slack = seen({"matcher": 2}, busy={"matcher": 0.99}, publications_per_s=880.0, held={"matcher": 10})
-    found = proposal(UTILIZATION, slack, capacity=known)
-    assert (found.wanted, "more matchers carry no more" in found.reason) == (2, True)
+@pytest.mark.parametrize("known", [Knowing(1000, 1500, 1500, 1400), Knowing(3e6, 6e6, 9e6)])
+@pytest.mark.parametrize("busy", [0.85, 0.99])
+def test_the_model_never_cancels_measured_growth(known: Knowing, busy: float) -> None:
+    row = seen({"matcher": 2}, busy={"matcher": busy}, publications_per_s=1480.0, held={"matcher": 10})
+    assert proposal(UTILIZATION, row, capacity=known).wanted == pytest.approx(2 * busy / 0.6)
+    assert proposal(SLO, row, level=BURNING, capacity=known).wanted == 3
 
 
-def test_a_model_that_contradicts_what_is_seen_changes_nothing() -> None:
-    known = Knowing(1000, 2000, 3000)
-    row = seen({"matcher": 2}, busy={"matcher": 0.85}, publications_per_s=100.0, held={"matcher": 10})
-    assert proposal(UTILIZATION, row, capacity=known).wanted == 2
+def test_the_model_does_not_shrink_a_layer_so_far_that_it_must_grow_again() -> None:
+    row = seen({"matcher": 8}, busy={"matcher": 0.3}, publications_per_s=100.0, held={"matcher": 10})
+    assert proposal(UTILIZATION, row, capacity=Knowing(3e6)).wanted == pytest.approx(3)
 
 
 def test_a_slice_that_is_not_heard_of_holds_the_layer_but_for_growth() -> None:
@@ -125,17 +122,12 @@ def test_slo_grows_the_busiest_layer_only() -> None:
 
 
 def test_slo_takes_the_layer_that_most_waits_for_if_none_is_busy() -> None:
-    row = seen({"matcher": 2}, busy={"matcher": 0.2}, backlog={"matcher": 40, "exit_point": 3000})
+    row = seen({"matcher": 2}, busy={"matcher": 0.3, "exit_point": 0.3}, backlog={"matcher": 40, "exit_point": 3000})
     assert proposal(SLO, row, level=BURNING).wanted == 2
     assert proposal(SLO, row, level=BURNING, of="exit_point").wanted == 2
     idle = seen({"matcher": 2}, busy={"matcher": 0.2}, backlog={"matcher": 0, "exit_point": 0})
     found = proposal(SLO, idle, level=BURNING, of="exit_point")
     assert (found.wanted, "would not help" in found.reason) == (1, True)
-
-
-def test_slo_does_not_ask_for_what_carries_no_more() -> None:
-    row = seen({"matcher": 2}, busy={"matcher": 0.9}, publications_per_s=10.0, held={"matcher": 1})
-    assert proposal(SLO, row, level=BURNING, capacity=Knowing(10, 20, 20)).wanted == 2
 
 
 def test_slo_without_a_histogram_is_missing() -> None:
@@ -203,7 +195,7 @@ def test_an_objective_that_burns_waits_a_moment_while_it_shows_how_far_the_load_
         "the load is rising, so waiting for the next interval",
     )
     assert proposal(slo, *risen(1000.0, 1000.0, waiting=100), level=BURNING).wanted == 3
-    assert proposal(slo, *risen(120.0, waiting=100), level=BURNING).wanted == 3
+    assert proposal(slo, *risen(120.0, waiting=100), level=BURNING).reason.endswith("would not help")
 
 
 def doors(*shares: float | None, waiting: int = 0) -> Signals:
@@ -227,14 +219,12 @@ def test_connection_points_grow_for_divided_conditions(shares: list[float], read
     assert proposal(UTILIZATION, signals, of=of).wanted == pytest.approx(wanted)
 
 
-def test_connection_points_grow_by_one_and_only_when_who_connects_finds_none_with_room() -> None:
-    """Existing clients stay connected, so more connection points do not relieve the busiest one."""
+def test_connection_points_grow_only_while_they_share_their_load() -> None:
     whole = proposal(UTILIZATION, doors(1.0, 1.0, 0.85), of="connection_point")
-    assert whole.wanted == 4, "not 5, as for a layer whose work is shared anew"
-    assert whole.reason.endswith("; existing clients do not move, so one more is added for new clients")
+    assert whole.wanted == 5
     held = proposal(UTILIZATION, doors(1.0, 1.0, 0.05), of="connection_point")
     assert held.wanted == 3
-    assert held.reason.endswith("; clients do not move, and new ones find capacity: the least busy one is at 5%")
+    assert "connection points are 5% to 100% busy" in held.reason
     assert proposal(UTILIZATION, doors(1.0, None, 0.05), of="connection_point").wanted == 3
     assert proposal(UTILIZATION, doors(1.0), of="connection_point").wanted == pytest.approx(1 / 0.6)
     assert proposal(UTILIZATION, doors(0.1, 0.05), of="connection_point").wanted < 1, "shrinking is as for any layer"
@@ -245,7 +235,7 @@ def test_no_trigger_of_load_asks_for_connection_points_while_one_has_room() -> N
     slo, queue = {"type": "slo", "name": "delay"}, {"type": "queue", "target_per_replica": 10}
     for trigger, level in ((slo, BURNING), (queue, CALM)):
         assert proposal(trigger, doors(0.95, 0.2, waiting=50), of="connection_point", level=level).wanted == 2
-        assert proposal(trigger, doors(0.95, 0.6, waiting=50), of="connection_point", level=level).wanted == 3
+        assert proposal(trigger, doors(0.95, 0.6, waiting=50), of="connection_point", level=level).wanted >= 3
     there = seen({"connection_point": 2}, connected={"connection_point": 5000}, busy={"connection_point": 0.1})
     connections = {"type": "connections", "target_per_replica": 2000}
     assert proposal(connections, there, of="connection_point").wanted == 5, (

@@ -96,7 +96,9 @@ def test_every_machine_counts_what_the_list_says_of_its_layer(layer: str) -> Non
     measures = Measures(layer, 1000)
     measures.saw([(to, 0, 1, 10) for to in (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT, COORDINATOR)], 1, 1)
     writes = Config(output=OutputSettings(path="output"))
-    gauges = make_machine(Peer(layer, 3), 1, writes).gauges() | measures.totals() | {"view_epoch": 7}
+    machine = make_machine(Peer(layer, 3), 1, writes)
+    measures.waits = getattr(machine, "waits", None)
+    gauges = machine.gauges() | measures.totals() | {"view_epoch": 7}
     gauges["certificate_expires_seconds"] = gauges["lanes_certificate_expires_seconds"] = 1  # normally set by the actor
     found = list(series_of(layer, 3, gauges, measures.histograms()))
     expected = {metric.name for metric in METRICS if layer in metric.layers}
