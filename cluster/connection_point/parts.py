@@ -280,7 +280,7 @@ class Parts:
             end=durable_sessions.end,
         )
         departure.with_sessions(self.session_sender)
-        sender = ConnectionSender(clock, membership, counters, channel, departure, release, folds.lifetimes)
+        sender = ConnectionSender(clock, membership, counters, channel, departure, release, folds.lifetimes, watermarks)
         self.connection_sender, departure.has_duties = sender, lambda: wills.is_busy or bool(sender.moves)
         self.client_moves = ClientMoves(clock, membership, table, out, journal, divisions, departure, release, sender)
         self.shedding = Shedding(clock, table, out, self.client_moves)

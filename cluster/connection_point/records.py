@@ -26,6 +26,7 @@ from cluster.folding.subscription import plain_filter
 from cluster.helpers.empty import NO_DICT, NO_LIST, NO_SET
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
+from cluster.messages.handover import SharedMatch
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import LoggedIn
 from cluster.users.names import client_name
@@ -351,6 +352,8 @@ class Session:
     overlap: Overlap | None = None
     """The deduplication of a clean MQTT session that is moving, or that `has_arrived` lately."""
     has_arrived: bool = False
+    given: list[SharedMatch] | None = None
+    """What its shared subscriptions have received since the session began to move away; None unless it does."""
     awaits_socket: bool = False
     """Whether the session has moved here ahead of its MQTT connection."""
 

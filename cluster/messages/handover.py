@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+SharedMatch = tuple[int, str, int, int]
+"""A subscription's number, and the publisher, instance and sequence of a publication."""
+
 
 class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=7, gc=False):
     """Step 1 of a session migration: asks the receiver to open the session's subscriptions.
@@ -42,6 +45,8 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     """The serialised positions of the subscriptions with `since`."""
     brings_socket: bool = False
     """Whether the client's connection is on its way to the receiver too."""
+    given: list[SharedMatch] = []
+    """What the session's shared subscriptions have received since BringSession."""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):

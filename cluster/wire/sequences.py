@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import ItemsView, Iterable, Sequence
+from itertools import islice
 from typing import Any
 
 Key = tuple[str, int]
@@ -115,6 +116,10 @@ class Watermarks:
 
     def items(self) -> ItemsView[Key, int]:
         return self._upto.items()
+
+    def latest(self, count: int) -> list[tuple[Key, int]]:
+        """Return the watermarks of the most recently active publishers, oldest first."""
+        return list(islice(reversed(self._upto.items()), count))[::-1]
 
     def upto(self, key: Key) -> int:
         """Return the highest sequence number seen from the publisher, or 0."""

@@ -96,7 +96,7 @@ def promised_before_stored(replace: Replace) -> None:
 def taken_by_both(replace: Replace) -> None:
     original = DurableSession.take_over
 
-    def take_over(self: DurableSession, state: bytes, deliveries: bytes, entries: Any, _: object) -> None:
+    def take_over(self: DurableSession, state: bytes, deliveries: bytes, entries: Any, _: object, **__: Any) -> None:
         original(self, state, deliveries, entries, [])
 
     replace(DurableSession, "take_over", take_over)
@@ -106,7 +106,7 @@ def taken_by_both(replace: Replace) -> None:
 def owed_stays_behind(replace: Replace) -> None:
     original = DurableSession.take_over
 
-    def take_over(self: DurableSession, state: bytes, deliveries: bytes, _: object, marks: Any) -> None:
+    def take_over(self: DurableSession, state: bytes, deliveries: bytes, _: object, marks: Any, **__: Any) -> None:
         original(self, state, deliveries, [], marks)
 
     replace(DurableSession, "take_over", take_over)

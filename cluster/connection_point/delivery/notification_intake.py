@@ -18,7 +18,7 @@ from cluster.connection_point.delivery.notification_shares import shares
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
-from cluster.connection_point.delivery.shared_groups import GroupDeliveries
+from cluster.connection_point.delivery.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
 from cluster.connection_point.journal import Journal, RemovePublisher, Took
 from cluster.connection_point.past.replays import Replays
@@ -125,7 +125,7 @@ class NotificationIntake:
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated)
             if session.overlap is not None and chunk.run:
-                chunk = session.overlap.admit(chunk)
+                chunk = session.overlap.admit(chunk, shared_numbers(session))
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
@@ -164,7 +164,9 @@ class NotificationIntake:
         if session.queue.frozen:
             return chunk.select(np.arange(0)), []  # the session's next home receives them too
         if session.queue.marks is not None:
-            new = session.as_durable.deduplicate(chunk)
+            new = session.as_durable.deduplicate(chunk, shared_numbers(session))
+            if session.subscriptions.shared_any:
+                new = self._groups.deduplicate(session, new, None)
             return new, runs if len(new) < len(chunk) else []
         if session.subscriptions.shared_any:
             return self._groups.deduplicate(session, chunk, [index in duplicates for index in chosen]), []

@@ -8,6 +8,7 @@ session. Its queue uses the drop_oldest policy. The exit point chooses which mem
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Collection
 from hashlib import blake2b
 
 import numpy as np
@@ -15,6 +16,7 @@ import numpy as np
 from cluster.conditions.parts import buckets_in
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable.marks import matches_of
 from cluster.connection_point.records import Session
 from cluster.errors import PolicyError
 from cluster.folding.query_parser import parse_key
@@ -23,7 +25,6 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import GroupMember
 from cluster.mqtt.subscribing import carried_text
 from cluster.mqtt.subscription_text import SHARED
-from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.frames import SHARED_POLICY
 from cluster.wire.results import NAME_ATTRIBUTE
 
@@ -96,6 +97,12 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     return GroupMember(_group(held.policy), _digest(session.client_id), is_connected, result_filter, grant, per)
 
 
+def shared_numbers(session: Session) -> Collection[int]:
+    """Return the numbers of a session's shared subscriptions."""
+    own = session.subscriptions
+    return {number for number, held in own.held.items() if held.member is not None} if own.shared_any else ()
+
+
 def _group(stored_policy: str) -> int:
     return _digest(stored_policy.partition(" ")[0])
 
@@ -114,25 +121,26 @@ class GroupDeliveries:
     def __init__(self) -> None:
         self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
 
-    def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool]) -> Chunk:
+    def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool] | None) -> Chunk:
         """Remove duplicate notifications, tracking each shared subscription group separately.
 
-        `came_before` flags the publications that this connection point has already received.
+        `came_before` flags the publications that this connection point has already received. It is None if the
+        session's own marks have removed the duplicates of its other subscriptions.
         """
-        numbers = iter(unpack(UINT32, chunk.numbers))
-        runs, sequences = unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence)
         kept = []
-        for run, sequence, count, again in zip(
-            runs, sequences, unpack(UINT32, chunk.matches), came_before, strict=True
-        ):
-            for _ in range(count):
-                held = session.subscriptions.held.get(next(numbers))
-                if held is None or held.member is None:
-                    kept.append(not again)
-                    continue
-                key = held.member.group, *chunk.runs[run][:2], sequence
-                kept.append(not again or key not in self._given)
+        # The copy of a moving session is dropped if the move is cancelled, so the group cannot count on it.
+        is_copy = session.awaits_socket if session.durable is None else session.durable.arriving is not None
+        for at, match in matches_of(chunk):
+            held = session.subscriptions.held.get(match[0])
+            if held is None or held.member is None:
+                kept.append(came_before is None or not came_before[at])
+                continue
+            key = held.member.group, *match[1:]
+            kept.append((came_before is not None and not came_before[at]) or key not in self._given)
+            if session.given is not None:
+                session.given.append(match)
+            if not is_copy:
                 self._given[key] = None
-                if len(self._given) > REMEMBERED:
-                    self._given.popitem(last=False)
+            if len(self._given) > REMEMBERED:
+                self._given.popitem(last=False)
         return chunk if all(kept) else chunk.with_hits(np.array(kept))

@@ -27,11 +27,12 @@ other sessions. This is the price of not tracking every publisher forever.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 import numpy as np
 
 from cluster.connection_point.delivery.queue.outbox import Chunk
+from cluster.messages.handover import SharedMatch
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 
@@ -39,11 +40,22 @@ KEPT = 200_000
 """The maximum number of publishers whose last sequence number a migrated session remembers."""
 
 
+def matches_of(chunk: Chunk) -> Iterator[tuple[int, SharedMatch]]:
+    """Yield each match of a chunk with the index of its publication."""
+    numbers = iter(columns.unpack(columns.UINT32, chunk.numbers))
+    runs, sequences = columns.unpack(columns.UINT32, chunk.run), columns.unpack(columns.UINT64, chunk.sequence)
+    for at, count in enumerate(columns.unpack(columns.UINT32, chunk.matches)):
+        for _ in range(count):
+            yield at, (next(numbers), *chunk.runs[runs[at]][:2], sequences[at])
+
+
 class SessionMarks(Watermarks):
     def __init__(self, marks: Iterable[tuple[str, int, int]] = ()) -> None:
         super().__init__(KEPT)
         self.since_ms: int | None = None
         """When the expiry period of these watermarks started; None until the next tick."""
+        self.given: Collection[SharedMatch] = ()
+        """What the session's shared subscriptions received at the former home during the move."""
         for publisher, instance, sequence in marks:
             self.raise_to((publisher, instance), sequence)
 
@@ -53,8 +65,16 @@ class SessionMarks(Watermarks):
             self.since_ms = now_ms
         return now_ms - self.since_ms > away_ms
 
-    def new_of(self, chunk: Chunk) -> Chunk:
-        """Record the chunk's publications, and return those that are not duplicates."""
+    def new_of(self, chunk: Chunk, shared: Collection[int] = ()) -> Chunk:
+        """Record the chunk's publications, and return those that are not duplicates.
+
+        Marks do not apply to the `shared` subscriptions, which may inherit an older publication from a crashed member.
+        """
         runs = map(chunk.runs.__getitem__, columns.unpack(columns.UINT32, chunk.run))
         duplicates = self.take(runs, columns.unpack(columns.UINT64, chunk.sequence))
+        if duplicates and shared:
+            kept = [
+                one not in self.given if one[0] in shared else at not in duplicates for at, one in matches_of(chunk)
+            ]
+            return chunk.with_hits(np.array(kept))
         return chunk.select(np.delete(np.arange(len(chunk)), sorted(duplicates))) if duplicates else chunk

@@ -50,6 +50,7 @@ from cluster.connection_point.valid.initial import Initial
 from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
 from cluster.messages import ValidPublication
+from cluster.messages.handover import SharedMatch
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.wire import columns
@@ -697,11 +698,14 @@ class DurableSession(SessionQueue):
         deliveries: bytes,
         entries: Iterable[tuple[int, StoredNotification]],
         marks: Iterable[tuple[str, int, int]],
+        *,
+        shared: Collection[int] = (),
+        given: Collection[SharedMatch] = (),
     ) -> None:
         """Complete a migration by importing the session's state and notifications from its previous connection point.
 
         The imported notifications go before those that were queued here meanwhile. Duplicates are removed from the
-        latter.
+        latter. `SessionMarks` describes `shared` and `given`.
         """
         assert self.arriving is not None, f"{self.client_id} is at home"
         state = decode_state(encoded)
@@ -724,11 +728,13 @@ class DurableSession(SessionQueue):
         theirs = {(publisher, instance): sequence for publisher, instance, sequence in marks}
         for origin, sequence in theirs.items():
             self.mark(origin, sequence)
+        if self.marks is not None:
+            self.marks.given = given
         for entry in own:
             numbers = columns.unpack(columns.UINT32, entry.numbers)
             origin = entry.run[:2]
             if theirs.get(origin, 0) >= entry.sequence:
-                kept: list[int] = []
+                kept = [one for one in numbers if one in shared and (one, *origin, entry.sequence) not in given]
             else:
                 kept = [
                     number
@@ -741,10 +747,10 @@ class DurableSession(SessionQueue):
         self._share.carry(self._share.held)
         self.save()
 
-    def deduplicate(self, chunk: Chunk) -> Chunk:
+    def deduplicate(self, chunk: Chunk, shared: Collection[int] = ()) -> Chunk:
         """Remove the publications that this migrated session has already received, here or before it moved."""
         assert self.marks is not None, f"{self.client_id} has not moved"
-        new = self.marks.new_of(chunk)
+        new = self.marks.new_of(chunk, shared)
         for origin in dict.fromkeys(new.runs[run][:2] for run in set(columns.unpack(columns.UINT32, new.run))):
             self._journal.write(SaveMark(self.number, *origin, self.marks.upto(origin)))
         return new

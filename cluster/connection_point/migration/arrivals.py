@@ -15,13 +15,15 @@ import msgspec
 
 from cluster.connection_point.clients.endpoint import ClientEndpoint
 from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.delivery.shared_groups import shared_numbers
 from cluster.connection_point.migration.connection_sender import CleanSession, Offer
 from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.mqtt.mqtt_clients import Arrival, MqttEndpoint
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection, Refusal, Session
-from cluster.connection_point.rules.session_rules import REMEMBERED_MS, ComingState
+from cluster.connection_point.rules.session_rules import REMEMBERED_MS, ComingState, Sequences
+from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import AboutOffer, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Done, Refused, ServerFrame
@@ -65,6 +67,8 @@ class Arrivals:
         """By the giver's slot and its number for the move."""
         self._arrived: list[Session] = []
         """The clean sessions that still skip what their giver had received."""
+        self._earlier: dict[tuple[int, int], Sequences] = {}
+        """`Offer.earlier`, by the key of the offer that brought it."""
         parts.channel.on_restart.append(self._giver_restarted)
 
     def offered(self, giver: int, message: OfferClient) -> None:
@@ -74,6 +78,8 @@ class Arrivals:
             self._close(key)
             return
         offer = msgspec.msgpack.decode(message.offer, type=Offer)
+        if offer.earlier_in == message.number:
+            self._earlier[key] = {mark[:2]: mark[2] for mark in offer.earlier}
         stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
         connection = parts.connections.new(self._new_number(), stand_in)
         connection.is_mqtt = connection.is_translated = connection.is_relocating = True
@@ -89,7 +95,7 @@ class Arrivals:
         parts.connections.add(connection)
         session = parts.login.attach(connection, hello)
         session.greeting, session.overlap, session.rules.coming = (False, []), Overlap(is_taker=True), ComingState()
-        session.awaits_socket = True
+        session.awaits_socket, session.overlap.earlier = True, self._earlier.get((giver, offer.earlier_in), NO_DICT)
         self._turns.submit(connection, offer.subscriptions)
 
     def _close(self, key: tuple[int, int]) -> None:
@@ -164,7 +170,9 @@ class Arrivals:
         parts.connections.traces.attach(connection)
         self._close(state.offer)
         parts.sessions.welcome(session, False, [])
-        for chunk in filter(len, [*state.unsent, *session.overlap.take_over(state.marks)]):
+        for chunk in filter(
+            len, [*state.unsent, *session.overlap.take_over(state.marks, state.given, shared_numbers(session))]
+        ):
             session.outbox.push(chunk)
         if session.guard is not None:  # the permission has changed during the move
             session.outbox.sift(session.guard.admitted)
@@ -175,6 +183,8 @@ class Arrivals:
 
     def expire_marks(self, now_ms: int) -> None:
         """Stop looking for duplicates in the sessions that arrived long ago."""
+        if not self.stand_ins:
+            self._earlier.clear()
         for session in self._arrived:
             if session.overlap is not None and session.overlap.marks.over(now_ms, REMEMBERED_MS):
                 session.overlap, session.has_arrived = None, False

@@ -29,8 +29,12 @@ from cluster.connection_point.rules.lifetimes import Lifetimes
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
-from cluster.messages.handover import AboutOffer, OfferClient
+from cluster.messages.handover import AboutOffer, OfferClient, SharedMatch
 from cluster.wire.frames import Subscribe
+from cluster.wire.sequences import Watermarks
+
+EARLIER_MAX = 10_000
+"""How many of the most recently active publishers have their watermarks sent with a batch of subscribers."""
 
 
 class Offer(msgspec.Struct, array_like=True):
@@ -38,6 +42,10 @@ class Offer(msgspec.Struct, array_like=True):
 
     login: MovedLogin
     subscriptions: list[Subscribe]
+    earlier_in: int = 0
+    """The number of the offer that has `earlier`, because all offers of a round share it. 0 if none is needed."""
+    earlier: list[tuple[str, int, int]] = []
+    """See `Overlap.earlier`."""
 
 
 class CleanSession(msgspec.Struct, array_like=True):
@@ -48,6 +56,7 @@ class CleanSession(msgspec.Struct, array_like=True):
     unsent: list[Chunk]
     marks: list[tuple[str, int, int]]
     rules: bytes
+    given: list[SharedMatch]
 
 
 @dataclass(slots=True)
@@ -84,6 +93,7 @@ class ConnectionSender:
         departure: ClientDeparture,
         release: Release,
         lifetimes: Lifetimes,
+        watermarks: Watermarks,
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -92,7 +102,10 @@ class ConnectionSender:
         self._departure = departure
         self._release = release
         self._lifetimes = lifetimes
+        self._watermarks = watermarks
         self._last = 0
+        self._earlier_in: dict[tuple[int, int], int] = {}
+        """`Offer.earlier_in` in this round, by the taker and the identity of what the session's last move brought."""
         self.moves: dict[int, _Move] = {}
 
     def begin(self, connection: Connection, session: Session, taker: int | None) -> None:
@@ -105,13 +118,20 @@ class ConnectionSender:
             return
         move.taker, move.stage = taker, "offered"
         session.overlap = session.overlap or Overlap(is_taker=False)
-        session.overlap.marks.since_ms = None
+        session.overlap.marks.since_ms, session.given = None, []
         subscriptions = [
             msgspec.structs.replace(frame, filter=text)
             for frame in protocol.subscriptions()
             if (text := self._lifetimes.continued(session, frame.number, frame.filter))
         ]
         offer = Offer(MovedLogin.of(connection, protocol.login.hello_again()), subscriptions)
+        if subscriptions:
+            offer.earlier_in = self._earlier_in.setdefault((taker, id(session.overlap.earlier)), self._last)
+        if offer.earlier_in == self._last:
+            earlier = Watermarks(EARLIER_MAX)
+            for origin, upto in (*session.overlap.earlier.items(), *self._watermarks.latest(EARLIER_MAX)):
+                earlier.raise_to(origin, upto)
+            offer.earlier = [(*origin, upto) for origin, upto in earlier.items()]
         self._channel.send(taker, OfferClient(self._last, msgspec.msgpack.encode(offer)))
 
     def received(self, answer: AboutOffer) -> None:
@@ -128,6 +148,7 @@ class ConnectionSender:
 
     def step(self) -> None:
         """Release the connections that have become quiet, and cancel the moves that cannot succeed."""
+        self._earlier_in.clear()
         for number, move in list(self.moves.items()):
             connection, session = move.connection, move.session
             is_late = move.taker is not None and self._clock.now_ms - move.since_ms >= STEP_MS
@@ -150,7 +171,7 @@ class ConnectionSender:
         marks = [(*origin, upto) for table in tables for origin, upto in table.items()]
         unsent = session.outbox.waiting()
         unsent = unsent if session.guard is None else list(map(session.guard.admitted, unsent))
-        state = CleanSession((self._membership.slot, number), unsent, marks, moved_rules(session))
+        state = CleanSession((self._membership.slot, number), unsent, marks, moved_rules(session), session.given or [])
         move.stage, move.since_ms = "sent", self._clock.now_ms
         self._counters["clients_moved"] += 1
         self._release.relocate(move.connection, taker, msgspec.msgpack.encode(state))
@@ -162,10 +183,12 @@ class ConnectionSender:
 
     def _end(self, number: int) -> None:
         move = self.moves.pop(number)
+        self._earlier_in.clear()  # `step` is not called after the last move
         if move.taker is not None and move.stage != "sent":
             self._channel.send(move.taker, OfferClient(number, b""))
         if move.connection.session is move.session:
             self._release.resume(move.connection)
+            move.session.given = None
             if not move.session.has_arrived:
                 move.session.overlap = None
         self._departure.schedule_check()

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.durable.marks import SessionMarks
+from cluster.connection_point.rules.session_rules import Sequences
+from cluster.helpers.empty import NO_DICT
+from cluster.messages.handover import SharedMatch
 
 
 class Overlap:
@@ -13,16 +18,23 @@ class Overlap:
         self.marks = SessionMarks()
         self.buffer: list[Chunk] | None = [] if is_taker else None
         self.buffered_bytes = 0
+        self.earlier: Sequences = NO_DICT
+        """The giver's watermarks from before the move. A recovery can still repeat those publications."""
 
-    def admit(self, chunk: Chunk) -> Chunk:
+    def admit(self, chunk: Chunk, shared: Collection[int]) -> Chunk:
         """Return the notifications to queue now."""
         if self.buffer is None:
-            return self.marks.new_of(chunk)
+            for run in chunk.runs:
+                self.marks.raise_to(run[:2], self.earlier.get(run[:2], 0))
+            return self.marks.new_of(chunk, shared)
         self.buffer.append(chunk)
         self.buffered_bytes += chunk.size
         return Chunk([], b"", b"", b"", b"", b"", b"")
 
-    def take_over(self, marks: list[tuple[str, int, int]]) -> list[Chunk]:
+    def take_over(
+        self, marks: list[tuple[str, int, int]], given: list[SharedMatch], shared: Collection[int]
+    ) -> list[Chunk]:
         """Stop buffering, and return the buffered notifications that are beyond the giver's marks."""
         buffer, self.buffer, self.marks = self.buffer or [], None, SessionMarks(marks)
-        return list(map(self.marks.new_of, buffer))
+        self.marks.given = set(given)
+        return [self.admit(chunk, shared) for chunk in buffer]

@@ -22,6 +22,7 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.shared_groups import shared_numbers
 from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
@@ -229,7 +230,8 @@ class SessionReceiver:
             return
         session, durable = arrival.session, arrival.session.as_durable
         arrival.finishing, session.awaits_socket = True, message.brings_socket
-        durable.take_over(message.state, message.deliveries, _entries_decoder.decode(message.entries), message.marks)
+        entries, shared, given = _entries_decoder.decode(message.entries), shared_numbers(session), set(message.given)
+        durable.take_over(message.state, message.deliveries, entries, message.marks, shared=shared, given=given or ())
         self._replays.take_over(session, message.replays)
         if session.folds:
             self._fold_resumption.take_over(session, message.folds, {mark[:2]: mark[2] for mark in message.marks})

@@ -184,12 +184,13 @@ class SessionSender:
             return
         hands, self._hands = self._hands, {}
         for hand in hands.values():
+            hand.session.given = None
             self._cancel(hand)
         self._flushes = False
 
     def ended(self, session: Session) -> None:
         """Stop migrating a session that has ended or stays. A receiver that has not got its data drops its copy."""
-        hand = self._hands.pop(session.client_id, None)
+        hand, session.given = self._hands.pop(session.client_id, None), None
         if hand is not None:
             self._cancel(hand)
         if not self._hands:
@@ -203,6 +204,7 @@ class SessionSender:
     def _add(self, session: Session) -> DepartingSession:
         self._next += 1
         self._flushes = False
+        session.given = []
         hand = self._hands[session.client_id] = DepartingSession(session, self._next)
         return hand
 
@@ -263,6 +265,7 @@ class SessionSender:
             folds,
             replays,
             connection is not None and connection.is_relocating,
+            hand.session.given or [],
         )
         self._channel.send(hand.receiver, message)
 

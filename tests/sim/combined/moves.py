@@ -34,6 +34,8 @@ class Moves:
     async def play(self):
         run, rng = self.run, self.rng
         for _ in range(rng.choice((2, 4, 6))):
+            if run.sometimes("aim-moves", 0.1):
+                await self._repeat_later()
             parts, serving = self.network.parts(), sorted(self.network.assembly.serving)
             if len(serving) < 2:
                 run.faults.resize(connection_points=rng.choice((2, 3)))
@@ -44,6 +46,12 @@ class Moves:
                 for giver, taker in rng.sample([*permutations(serving, 2)], rng.choice((1, 1, 2))):
                     self._move(parts[giver], giver, taker)
             await asyncio.sleep(rng.choice((0.02, 0.3, 0.8, 1.5)))
+
+    async def _repeat_later(self):
+        """Keep delivered publications unacknowledged until after the next move, and then have them retransmitted."""
+        self.network.stall(self.rng.choice(sorted(self.network.assembly.session_disks)), 1.2)
+        self.network.loop.call_later(1.1, self.run.faults.crash, Peer(m.MATCHER, 0))
+        await asyncio.sleep(0.6)
 
     def _move(self, parts, giver, taker):
         moves, share = parts.client_moves, self.rng.choice((0.4, 1))

@@ -106,7 +106,7 @@ MUTANTS = {
     "sequences-not-restored": around(
         ".durable.durable_sessions.DurableSessions.restore", lambda old, self, found: old(self, found._replace(took=[]))
     ),
-    "taken-by-both-homes": around(".durable.DurableSession.take_over", lambda old, *given: old(*given[:-1], [])),
+    "taken-by-both-homes": around(".durable.DurableSession.take_over", lambda old, *given, **_: old(*given[:-1], [])),
     "marks-end-early": returns(".durable.marks.SessionMarks.over", value=True),
     "arrival-counts-as-seen": after("client.core.positions.Positions.arrived", lambda self, at: self.hand(at)),
     "stale-acknowledgement": around(".publishing.publication_intake.PublicationIntake.end", _stale_acknowledgement),
@@ -118,7 +118,9 @@ MUTANTS = {
     ),
     "group-deduplicates-like-others": around(
         ".delivery.shared_groups.GroupDeliveries.deduplicate",
-        lambda _, self, session, chunk, came_before: chunk.select(np.flatnonzero(~np.array(came_before))),
+        lambda _, self, session, chunk, came_before: chunk.select(
+            np.flatnonzero(~np.array(came_before or [False] * len(chunk)))
+        ),
     ),
     "will-reserves-credit": around(
         "mqtt.publishing.MqttPublishing.allow",
@@ -127,6 +129,11 @@ MUTANTS = {
     "deadline-runs-while-paused": around(
         "mqtt.connection.MqttConnection.tick", lambda old, self, now_ms, is_read: old(self, now_ms)
     ),
+    # Moves
+    "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
+    "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
+    "earlier-marks-stay-behind": returns("wire.sequences.Watermarks.latest", []),
+    "marks-apply-to-groups": returns(".delivery.notification_intake.shared_numbers", ()),
     # Roles and split messages
     "payload-not-bound": around(f"{RIGHTS}._with_set", lambda _, self, content, *__: content),
     "filter-sees-attributes-only": returns(f"{RIGHTS}._check_readings"),
