@@ -120,3 +120,15 @@ async def test_diverted_devices_reach_the_taker():
         for number in range(12):
             await device_of(cluster, f"device-{number}")
         await until(lambda: cluster.point(1).gauges()["sessions"] == 12)
+
+
+@conversation
+async def test_a_device_that_is_passed_at_its_login_does_not_count_as_silent():
+    async with shared_cluster(1) as cluster:
+        await device_of(cluster, **PERSISTENT)
+        await cluster.admin.scale(connection_points=2)
+        cluster.shells[Peer(CONNECTION_POINT, 0)].clients.suspend("leaving")
+        device, clients = await device_of(cluster, keep_alive=20, **PERSISTENT), cluster.point(0)._mqtt
+        clients.tick(clients.clock.now_ms, 1000)
+        device.send(PublishPacket("level", b"1", 1, packet_id=1))
+        await device.get(PubackPacket)
