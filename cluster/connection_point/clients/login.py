@@ -186,7 +186,7 @@ class Login:
         # The older connection's queued packets are handled first. The login is then tried again.
         former = self._session_of(hello.client_id)
         if former is not None and connection.is_mqtt and self._takeovers.must_wait(connection, former):
-            self._takeovers.after_packets(former, partial(self._enter_later, connection, hello))
+            self._takeovers.after_wait(former, partial(self._enter_later, connection, hello))
             return
         if older is not None and older.instance != hello.instance and self._may_be_overtaken(connection, older):
             raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
@@ -248,8 +248,8 @@ class Login:
         return session
 
     def _session_of(self, client_id: str) -> Session | None:
-        """Return the client's connected session, or else its durable one."""
-        durable = self._resident_sessions.find(client_id)
+        """Return the client's connected session, or else its durable one, which may still be arriving."""
+        durable = self._resident_sessions.find_any(client_id)
         return self._table.by_client_id.get(
             client_id, None if durable is None else self._table.sessions[durable.number]
         )
@@ -312,6 +312,7 @@ class Login:
         if durable.mqtt is not None:
             durable.mqtt.returned(None)
         if durable.frozen_to is not None:  # the receiver may have the session already
+            self._takeovers.hold_barriers(self._table.sessions[durable.number])
             ended = Send(COORDINATOR_PEER, ClientBegan(client_id))
             self._client_departure.session_sender.when_taken(client_id, partial(self._out.append, ended))
         else:

@@ -56,8 +56,17 @@ class Takeovers:
         """The ids of clients that have logged in elsewhere, and whose connection here is about to be closed."""
 
     def must_wait(self, connection: Connection, older: Session) -> bool:
-        """Return whether a new connection must let the older one handle its received packets first."""
-        return self._is_busy(older) and self._clock.now_ms - connection.heard_ms < WAIT_MS
+        """Return whether a new connection must let the older one handle its received packets, or move, first."""
+        return self._delays_login(older) and self._clock.now_ms - connection.heard_ms < WAIT_MS
+
+    def after_wait(self, older: Session, action: Action) -> None:
+        """Call `action` once the reason for `must_wait` is over."""
+        self._when(partial(self._delays_login, older), action)
+
+    def hold_barriers(self, departing: Session) -> None:
+        """Hold the barriers of a client until its session has moved, so that they find its older connection."""
+        self._closing.add(departing.client_id)
+        self.after_wait(departing, partial(self._closing.discard, departing.client_id))
 
     def after_packets(self, older: Session, action: Action) -> None:
         """Call `action` once the session's connection has handled the packets that it has received."""
@@ -127,6 +136,12 @@ class Takeovers:
             self._waiting.append(_Waiting(is_blocked, action, self._clock.now_ms))
         else:
             action()
+
+    def _delays_login(self, session: Session) -> bool:
+        durable = session.durable
+        if durable is not None and (durable.frozen_to is not None or durable.arriving is not None):
+            return self._table.sessions.get(durable.number) is session
+        return self._is_busy(session)
 
     def _is_busy(self, session: Session) -> bool:
         if session.awaits_socket:

@@ -88,6 +88,10 @@ class ResidentSessions:
         assert session.client_id not in self._sessions, f"{session.client_id} has a session"
         self._add(self._arriving.pop(session.client_id))
 
+    def find_any(self, client_id: str) -> DurableSession | None:
+        """Return a client's session, even if it is still migrating here."""
+        return self._sessions.get(client_id, self._arriving.get(client_id))
+
     def find(self, client_id: str) -> DurableSession | None:
         return self._sessions.get(client_id)
 

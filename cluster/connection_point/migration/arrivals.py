@@ -141,6 +141,8 @@ class Arrivals:
         is_expected = arrival.slot == parts.membership.slot and parts.clock.now_ms - connection.since_ms <= STEP_MS
         if login.is_in and hello.durable and is_expected and (durable is None or durable.frozen_to is not None):
             return False
+        if login.is_in and durable is not None:  # also if the connection is refused
+            self._table.sessions[durable.number].awaits_socket = False
         arrival.login.apply(connection, parts.gate, parts.clock)
         if not login.is_in:
             parts.login.enter(connection, hello)
