@@ -107,6 +107,7 @@ class Faults:
             run.note(f"{peer} crashes")
             run.crashes, run.has_outages = run.crashes + 1, True
             lost = assembly.lose(peer) if "one-process" in run.features else [(peer, assembly.incarnations[peer])]
+            run.has_cuts |= any(one.layer == CONNECTION_POINT for one, _ in lost)
             run.upheavals += [run.now for one, _ in lost if one.layer not in (MATCHER, EXIT_POINT)]
             for one, incarnation in lost:
                 if assembly.incarnations.get(one) == incarnation:  # the coordinator may have reacted to the first
@@ -121,7 +122,7 @@ class Faults:
     async def _cut(self):
         """Break a connection. The last replies may be lost, and the broker may notice only later."""
         if socket := self.run.socket():
-            socket.latency_s, socket.was_lost, self.run.has_outages = None, True, True
+            socket.latency_s, socket.was_lost, self.run.has_outages, self.run.has_cuts = None, True, True, True
             await asyncio.sleep(self.rng.choice((0, 0.3, 1.5)))
             self.run.note(f"connection {socket.number} {socket.name} breaks")
             if self.rng.random() < 0.3 and self.network.sockets.pop(socket.number, None):
@@ -173,6 +174,7 @@ class Faults:
     def _fails_to_pass(self):
         fails = self.run.has_faults and self.run.sometimes("failed-pass", 0.4)
         self.run.has_outages |= fails
+        self.run.has_cuts |= fails
         return fails
 
     def _write_slowly(self, peer, _):

@@ -29,7 +29,7 @@ FEATURES = {
     # A check that the product fails by design: a crash may undo a retained value that was seen but not acknowledged.
     "strict-retained": 0,
 }  # fmt: skip
-MOVES = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15}
+MOVES = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}
 """These are drawn from a random stream of their own, so a run without them does not depend on them."""
 FEATURES |= MOVES
 

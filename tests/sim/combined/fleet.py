@@ -1,9 +1,10 @@
 """The workload of devices that are moved between connection points, and must notice no more than the manual allows.
 
-* Without a fault, a plain TCP device is never disconnected, and a clean subscriber only by scaling. A connection gets
-  each message once and in order, even with QoS 0, and its rule counts each once.
+* A connection gets each message once and in order, and its rule counts each once. Without a crash or a cut, that
+  includes QoS 0. A cut is a crash of a connection point, a broken connection, or a socket that cannot be passed.
+* Without a cut, a plain TCP device is never disconnected, and a clean subscriber only by scaling.
 * A will is published at most once, and never for a connection that is still open.
-* Without a fault, it is published if the device dies or stays away, and not if we disconnected it and it returns.
+* Without a cut, it is published if the device dies or stays away, and not if we disconnected it and it returns.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Fleet:
         return None
 
     def _is_owed(self, message, member):
-        is_calm = not self.run.has_outages
+        is_calm = not (self.run.crashes or self.run.has_cuts)
         is_accepted = message.outcome or (is_calm and not message.stream.socket.was_lost)
         return is_accepted and message.sent > member.since and (is_calm or message.qos)
 
@@ -93,17 +94,20 @@ class Member(MqttClient):
         return Message(0, BOSS, {"topic": "gone"}, f"{self.name}.{len(self.connections)}".encode())
 
     async def act(self):
-        run = self.run
+        run, had_session = self.run, False
         while True:
             self.since, self.got, self._last, self._count = inf, set(), {}, None
             connection = await self.connect()
+            is_certain = not run.has_outages and all(one.is_in for one in self.connections[-2:])
+            is_due, had_session = had_session and self.is_persistent, self.is_persistent
+            require(not is_certain or connection.is_resumed == is_due, f"noticed: {self.name} resumes: {not is_due}")
             if self.topics:
                 connection.send(packets.SubscribePacket(1, (packets.TopicRequest(self.topics, self._qos),)))
             while not connection.is_over and connection not in self._quitted:
                 if run.is_active:
                     self._publish(connection)
                 await asyncio.sleep(run.rng.random() * (0.1 if run.moves.is_fresh else 0.8))
-            if connection not in self._quitted and not run.has_outages:
+            if connection not in self._quitted and not run.has_cuts:
                 require(not self.is_plain, f"noticed: the plain device {self.name} is disconnected")
                 is_harmless = self.is_persistent or self.since == inf or run.upheavals
                 require(is_harmless, f"noticed: the clean subscriber {self.name} is disconnected")
@@ -111,6 +115,7 @@ class Member(MqttClient):
                 await asyncio.sleep(0.01)  # or the next CONNECT could overtake the DISCONNECT
             if connection.is_over and run.rng.random() < 0.25:
                 return run.note(f"{self.name} stays away")
+            self.is_persistent ^= run.sometimes("clean-start", 0.5)
 
     def _publish(self, connection):
         number, qos = len(self._fleet.messages), self.run.rng.choice((self._qos, self._qos, 0))
@@ -120,10 +125,14 @@ class Member(MqttClient):
         connection.send(packets.PublishPacket(f"fleet/{self.name}", payload, qos, packet_id=qos and number + 2))
 
     def interrupt(self):
-        """Leave, or connect again while the old connection is still open."""
-        if self.run.rng.random() < 0.7:
+        """Leave, change a subscription, or connect again while the old connection is still open."""
+        connection, draw = self.connections[-1], self.run.rng.random()
+        if draw < 0.5:
             self.leave()
-        elif (connection := self.connections[-1]).is_in and not connection.is_over:
+        elif draw < 0.8:
+            self.run.note(f"{self.name} subscribes")
+            connection.send(packets.SubscribePacket(60_000, (packets.TopicRequest(f"other/{draw}"),)))
+        elif connection.is_in and not connection.is_over:
             self.run.note(f"{self.name} takes its own connection over")
             self._quitted.append(connection)
 
@@ -141,7 +150,7 @@ class Member(MqttClient):
         entered = [one for one in self.connections if one.is_in]
         for one, following in zip(entered, [*entered[1:], None], strict=False):
             is_last = one is self.connections[-1]
-            if self.run.has_outages:
+            if self.run.has_cuts:
                 # A crash loses the will of a clean session, and one that is not stored yet.
                 if is_last and not one.said_goodbye and all(at < one.began - 1 for at in self.run.upheavals):
                     yield one.will.payload, True
@@ -154,7 +163,7 @@ class Member(MqttClient):
 
     def receive(self, connection, packet):
         match packet:
-            case packets.SubackPacket():
+            case packets.SubackPacket(packet_id=1):
                 require(max(packet.reasons) < 0x80, f"liveness: {self.name} gets {packet}")
                 self.since = self.run.now if connection is self.connections[-1] else self.since
             case packets.PubackPacket() | packets.PubrecPacket():

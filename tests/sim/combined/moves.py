@@ -34,7 +34,7 @@ class Moves:
     async def play(self):
         run, rng = self.run, self.rng
         for _ in range(rng.choice((2, 4, 6))):
-            if run.sometimes("aim-moves", 0.1):
+            if run.sometimes("repeats", 0.6):
                 await self._repeat_later()
             parts, serving = self.network.parts(), sorted(self.network.assembly.serving)
             if len(serving) < 2:

@@ -43,7 +43,10 @@ class Run:
 
     upheavals: when clients may have been cut off or moved by a crash or by scaling.
     has_outages: a fault may have delayed readings, or made a publisher retransmit.
+    has_cuts: a fault may have broken a connection.
     """
+
+    has_cuts = False
 
     def __init__(self, seed, trace, forced=""):
         self.rng = rng = random.Random(seed)
