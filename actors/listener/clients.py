@@ -237,6 +237,7 @@ class Clients:
 
     def flush(self) -> None:
         """Write the buffered bytes, with one write per client."""
+        self.gathering.turn_began_us = 0
         if self._out:
             out, self._out = self._out, {}
             for client, data in zip(map(self.sockets.get, out), out.values(), strict=True):

@@ -9,6 +9,9 @@ their rate is high. No latency is added in a quiet cluster, for a high-volume cl
 next message as soon as it gets a reply.
 
 The sockets of clients with sporadic reads are read only once per batch, where possible (`polling.py`).
+
+In an overloaded process all small reads wait their turn here. A turn that served every socket could take seconds, and
+the moves that relieve the process need a dozen turns.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from itertools import accumulate, islice
+from time import perf_counter_ns
 
 from actors.listener import polling
 from actors.listener.client_socket import ClientSocket
@@ -40,6 +44,9 @@ TURN_READS = 256
 
 The limit keeps a burst from 10,000 devices from stalling other clients or overflowing a subscriber's queue.
 """
+TURN_READS_MIN = 8
+TURN_US = 50_000
+"""The time for small reads in one event loop iteration, which limits them where messages are expensive."""
 TURN_BYTES = 32 << 10
 """Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
 
@@ -57,6 +64,12 @@ class Gathering:
         self._timer: asyncio.Handle | None = None
         self._count = self._counted_from_us = 0
         self._is_busy = self._is_due = False
+        self.turn_us = 1 << 62
+        """TURN_US, or by default no limit."""
+        self.turn_began_us = 0
+        """The time of the first read since the output was last flushed, or 0."""
+        self._is_behind = False
+        self._turn_reads = TURN_READS
         self._polled: polling.PolledSockets | None = None
         self._round_ms = 0.0
         """How long the current batch collects reads.
@@ -72,14 +85,20 @@ class Gathering:
         connection, data, now_us = read
         silent_us = now_us - self._heard_us.get(connection, now_us)
         self._heard_us[connection] = now_us
+        if not self.turn_began_us:
+            self.turn_began_us = now_us
+        elif now_us - self.turn_began_us > self.turn_us and self.wait_ms and len(data) <= SMALL_BYTES:
+            self._is_behind = True
         if connection in self._waiting:
             earlier = self._waiting[connection]
-            if len(self._waiting) > TURN_READS and len(earlier.data) + len(data) <= SMALL_BYTES:
+            if (self._is_behind or len(self._waiting) > TURN_READS) and len(earlier.data) + len(data) <= SMALL_BYTES:
                 # The state machine is overloaded. Merge the reads, because dispatching them singly costs more.
                 self._waiting[connection] = ClientBytes(connection, earlier.data + data, now_us)
                 return True
             self._dispatch(self._waiting.pop(connection))
-        if silent_us < SILENT_US or len(data) > SMALL_BYTES or not self.wait_ms or not self._count_sporadic(now_us):
+        if len(data) > SMALL_BYTES or not (
+            self._is_behind or (silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us))
+        ):
             self._dispatch(read)
             return False
         self._waiting[connection] = read
@@ -141,19 +160,28 @@ class Gathering:
         if self._polled and len(self._waiting) < TURN_READS:
             self._polled.poll()
         count = len(self._waiting)
-        if count > TURN_READS:
-            sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), TURN_READS))
+        if count > self._turn_reads:
+            sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), self._turn_reads))
             count = sum(size <= TURN_BYTES for size in sizes)
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
         self._timer, self._is_due = None, False
         if reads:
+            began_ns = perf_counter_ns()
             self._dispatch(ClientReads(reads))
+            self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
+        self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (self._polled and count == TURN_READS):
             self._dispatch_soon()
         elif self._polled and reads:
             self._start_round(max(min(self._round_ms * READS_PER_MS / count, 1) * self.wait_ms, 1))
         elif self._polled is not None:
             self._polled.watch(True)
+
+    def _fit_turn(self, count: int, took_us: int) -> None:
+        if took_us > self.turn_us:
+            self._turn_reads = max(count * self.turn_us // took_us, TURN_READS_MIN)
+        elif 2 * took_us < self.turn_us:
+            self._turn_reads = min(max(2 * count, self._turn_reads), TURN_READS)
 
     def closed(self, connection: int) -> None:
         """Pass on any bytes of a closed connection that are still waiting for a batch, and drop its state."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
+from actors.listener.gathering import TURN_US
 from actors.listener.mqtt_listeners import bind_listeners
 from actors.listener.mqtt_socket import WebRules
 from actors.listener.open_files import fit_to_open_files, possible_connections
@@ -243,6 +244,7 @@ async def start_role(
     )
     created(shell)
     shell.clients.gathering.wait_ms = config.flow.gather_ms
+    shell.clients.gathering.turn_us = TURN_US
     own = shared = ("", "")
     metrics_address = ""
     try:

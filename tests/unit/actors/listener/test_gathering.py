@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 
 import pytest
 
@@ -91,3 +92,18 @@ async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_e
     gathering.closed(1)
     await asyncio.sleep(0.002)
     assert events == reads
+
+
+@simulated
+async def test_where_messages_are_expensive_a_turn_takes_only_as_many_as_fit_its_time(monkeypatch):
+    events = []
+    gathering = Gathering(events.append)
+    gathering.wait_ms, gathering.turn_us = 1, 50_000
+    monkeypatch.setattr("actors.listener.gathering.perf_counter_ns", count(step=500_000_000).__next__)
+    reads = [ClientBytes(number, b"reading", NOW_US + 20_000 * number) for number in range(300)]
+    for read in reads:
+        gathering.take(read)
+    assert events == reads[:3]
+    await asyncio.sleep(0.01)
+    assert [len(batch.reads) for batch in events[3:]] == [256, 25, 8, 8]
+    assert [read for batch in events[3:] for read in batch.reads] == reads[3:]
