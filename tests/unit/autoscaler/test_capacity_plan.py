@@ -40,9 +40,9 @@ def interest(tmp_path: Path) -> Path:
 
 
 def test_mqtt_devices_need_more_connection_points() -> None:
-    words = ["autoscaler", "plan", "--rate", "50000", "--notifications", "1"]
-    assert "(--mqtt-share 1): 11 keep the busiest" in CliRunner().invoke(main, words).output
-    document = json.loads(CliRunner().invoke(main, [*words, "--mqtt-share", "1", "--json"]).output)
+    words = ["--rate", "50000", "--notifications", "1"]
+    assert "(--mqtt-share 1): 11 keep the busiest" in ran(*words).output
+    document = json.loads(ran(*words, "--mqtt-share", "1", "--json").output)
     assert document["layers"]["connection_point"]["slices"] == 11
 
 
