@@ -62,6 +62,7 @@ class MixedClient(FleetDevice):
         self.task: asyncio.Task[None] | None = None
         """Keeps the client connected. None while it is stopped."""
         self.last_error = "none"
+        self.in_flight_max = IN_FLIGHT
         self.host = LOOPBACK
         self.tls: ssl.SSLContext | None = None
         self._ledger, self._account, self._credentials = ledger, ledger.accounts[profile.name], credentials
@@ -121,7 +122,7 @@ class MixedClient(FleetDevice):
     def send(self, messages: list[Message], receiver: str | None = None) -> None:
         """Queue messages for the application or another receiver, and transmit as many as possible."""
         self._outbox.extend((receiver or self.application, one) for one in messages)
-        while self._outbox and self.is_online and len(self._in_flight) < IN_FLIGHT:
+        while self._outbox and self.is_online and len(self._in_flight) < self.in_flight_max:
             entry, packet_id = self._ledger.sent(self.name, *self._outbox.popleft()), b""
             if self.profile.qos:
                 self._packet_id = self._packet_id % 65_535 + 1

@@ -37,10 +37,10 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("--tls", action="store_true", help="the devices use TLS")
     add("--machines", action="store_true", help="two test hosts behind HAProxy, and a third for a while; needs root")
-    add("--devices", type=int, default=420)
-    add("--message-ms", type=float, default=2.5, help="a connection point's pause per publication and notification")
+    add("--devices", type=int, default=210)
+    add("--message-ms", type=float, default=7.0, help="a connection point's pause per publication and notification")
     add("--capacity", type=float, help="messages per second of one connection point (default: measure it)")
-    add("--rise", type=float, default=30.0, help="seconds in which the load rises")
+    add("--rise", type=float, default=60.0, help="seconds in which the load rises")
     add("--after", type=float, default=600.0, help="seconds for the policy to scale in, before the benchmark does")
     add("--timeout", type=float, default=120.0, help="seconds that any other phase may wait for its goal")
     add("--policy", type=Path, default=THIS_CHECKOUT / "configs/autoscaler.yaml", metavar="FILE")

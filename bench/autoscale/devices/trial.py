@@ -45,12 +45,14 @@ def _fleet(cluster: Deployment, options: argparse.Namespace, login_gap_s: float)
         login_gap_s=login_gap_s,
     )
     random.Random(options.seed).shuffle(fleet.names)  # or each application would receive its readings in one burst
+    for client in fleet.clients:
+        client.in_flight_max = 2  # one report; an overloaded turn pauses for everything that is in flight
     return fleet
 
 
 async def measure_capacity(cluster: Deployment, options: argparse.Namespace) -> float:
     """Saturate the cluster, and return the messages per second up to the last delivery."""
-    async with _fleet(cluster, options, 0.02) as fleet:
+    async with _fleet(cluster, options, MESSAGES_PER_LOGIN * 2 * options.message_ms / 1000) as fleet:
         await fleet.settle()
         fleet.rate, before, begin_s = math.inf, len(fleet.ledger.entries), time.time()
         await fleet.run(seconds=SATURATION_S)
@@ -71,7 +73,9 @@ class Trial:
         self.results: dict[str, Any] = {"capacity_per_s": options.capacity, "recovered_s": None}
 
     async def run(self) -> None:
+        await self._admin.autoscaler("pause")  # the first logins are setup, and the run starts with one slice a layer
         async with self._fleet as fleet:
+            await self._admin.autoscaler("resume")
             self._offer(LOW)
             traffic = asyncio.create_task(fleet.run())
             try:
