@@ -379,6 +379,10 @@ class SessionSender:
             if is_optional and (hand.receiver not in members or now_ms - (hand.chosen_ms or now_ms) > STEP_MS):
                 self.ended(hand.session)
                 continue
+            if self.frozen and hand.receiver is not None and hand.receiver not in members:
+                # It could leave only after passing the session on, so a crash has lost its reply.
+                self.received(hand.receiver, AboutHandover(hand.handover, hand.session.client_id, "taken"))
+                continue
             if not self._freezes and hand.receiver not in members:
                 self._give_up(hand)
                 hand.retry_ms = 0

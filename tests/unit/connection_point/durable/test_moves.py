@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import DEFAULT, patch
 
 from cluster.client import Client
 from cluster.connection_point import channel
@@ -293,3 +293,19 @@ async def test_a_session_that_has_ended_at_its_new_home_is_not_brought_back_by_i
         assert stored_sessions(local) == 0
         async with durable(local) as client:
             assert not client.resumed
+
+
+@simulated
+async def test_a_move_ends_if_its_receiver_has_passed_the_session_on_and_left_without_a_reply() -> None:
+    async with LocalCluster(connection_points=3) as local:
+        async with durable(local, connection_point=0) as client:
+            await client.subscribe("n > 0")
+        source, receiver = (machine_of(local, OTHER._replace(slot=slot)).parts for slot in (0, 2))
+        with patch.object(source.session_sender, "received", wraps=source.session_sender.received) as received:
+            received.side_effect = lambda _, answer: None if answer.word == "taken" else DEFAULT
+            source.client_moves.move(list(source.table.sessions.values()), 2, "")
+            await until(lambda: len(receiver.resident_sessions))
+            await local.admin.scale(connection_points=2)
+        await asyncio.sleep(5)
+        assert not source.client_moves.is_busy
+        assert stored_sessions(local) == 1
