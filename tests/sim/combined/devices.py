@@ -64,6 +64,7 @@ class Connection(asyncio.Protocol):
 
 
 class MqttClient:
+    keep_alive_s = 0
     is_plain = False
     """Whether its socket can be passed to another process, unlike one with TLS."""
 
@@ -92,6 +93,7 @@ class MqttClient:
             connect = packets.ConnectPacket(
                 version=self.version,
                 client_id=self.name,
+                keep_alive=self.keep_alive_s,
                 clean_start=clean_start or not self.is_persistent,
                 username=self.login.user,
                 password=self.run.password(self.login).encode(),

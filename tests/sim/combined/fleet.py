@@ -55,7 +55,8 @@ class Fleet:
         return None
 
     def _is_owed(self, message, member):
-        is_calm = not (self.run.crashes or self.run.has_cuts)
+        # A takeover does not wait for unacknowledged messages for as long as a disk may be full.
+        is_calm = not (self.run.crashes or self.run.has_cuts or any(self.run.network.full.values()))
         is_accepted = message.outcome or (is_calm and not message.stream.socket.was_lost)
         return is_accepted and message.sent > member.since and (is_calm or message.qos)
 
@@ -76,12 +77,14 @@ class Fleet:
         unwanted = [will for will, due in verdicts if not due and self.wills[will]]
         require(not unwanted, f"will: {unwanted} were published for devices that returned or said goodbye")
         for member in self._members:  # or their queues would stay
-            member.is_persistent = False
+            member.is_persistent, member.keep_alive_s = False, 0
             await member.connect()
 
 
 class Member(MqttClient):
     """Publishes steadily and never retransmits. `since` is when its current connection's subscription was confirmed."""
+
+    keep_alive_s = 3
 
     def __init__(self, fleet, name):
         super().__init__(run := fleet.run, name, BOSS, is_persistent=run.rng.random() < 0.5)
@@ -106,6 +109,8 @@ class Member(MqttClient):
             while not connection.is_over and connection not in self._quitted:
                 if run.is_active:
                     self._publish(connection)
+                else:
+                    connection.send(packets.PingreqPacket())
                 await asyncio.sleep(run.rng.random() * (0.1 if run.moves.is_fresh else 0.8))
             if connection not in self._quitted and not run.has_cuts:
                 require(not self.is_plain, f"noticed: the plain device {self.name} is disconnected")
