@@ -72,7 +72,7 @@ def draw(timeline: Timeline, capacity: float, path: Path) -> None:
     figure = Figure(figsize=(9, 7.5), layout="constrained")
     load, clients, busy, latency = figure.subplots(4, sharex=True)
     load.plot(times, [one.offered_per_s / capacity for one in samples], color="0.3")
-    load.set(ylabel="load / capacity of one\nthrottled connection point", ylim=(0, None))
+    load.set(ylabel="load, in throttled\nconnection points", ylim=(0, None))
     slots = sorted({one.slot for sample in samples for one in sample.of()})
     rows = [[next((one for one in sample.of() if one.slot == slot), None) for sample in samples] for slot in slots]
     clients.stackplot(times, [[one.clients if one else 0 for one in row] for row in rows], alpha=0.8)
