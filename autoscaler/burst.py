@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from autoscaler.decision import Decision
-from autoscaler.model.capacity import OVERLOADED
+from autoscaler.inputs.signals import OVERLOADED
 from autoscaler.policy import LayerPolicies, ScalingPolicy, Utilization
 from autoscaler.stages.triggers import band
 

@@ -120,8 +120,8 @@ class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
     """Resizes the layer to reach `target` utilisation when its busiest slice is outside `min` to `max`.
 
     Connection points at most double in one step. None is added while one is empty, while their load stays uneven, or
-    while clients are being rebalanced and the mean is at most `max`. Conditions that are divided by key lift these
-    limits if they cause a noticeable part of the load.
+    while clients are being rebalanced and the mean is at most `max` (`target` if one is saturated). Conditions that are
+    divided by key lift these limits if they cause a noticeable part of the load.
 
     target: the desired fraction of time that a slice is busy.
     min: the utilisation below which the layer shrinks. Defaults to target * (1 - tolerance.down).

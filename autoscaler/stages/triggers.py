@@ -23,7 +23,7 @@ from autoscaler.decision import Capacity, Prediction, Proposal, Sizing
 from autoscaler.grid import EPSILON, PARTITIONS, Grid, Ladder, Work, grid_of, partitions_of
 from autoscaler.inputs.history import History, Seen
 from autoscaler.inputs.signals import LAYERS, OVERLOADED
-from autoscaler.model.capacity import WAITING_S
+from autoscaler.model.capacity import SATURATED, WAITING_S
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
@@ -202,6 +202,8 @@ def useful_points(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tupl
     while cores / most - cores / (most + 1) >= RELIEF:
         most += 1
     obstacle = _empty_point(scene) or (_hot_point(scene) if min(shares) <= high else "")
+    if trigger is not None and max(shares) >= SATURATED:  # it hides demand, so the mean is only a lower bound
+        high = trigger.target
     if scene.history.rebalancing and mean * times <= high:
         obstacle = f"clients are being rebalanced, and the mean is {_percent(mean)}"
     if most > (size if obstacle else 2 * size):
@@ -230,7 +232,10 @@ def _hot_point(scene: Scene) -> str:
 def _slow_parties(level: Level, scene: Scene) -> list[str]:
     """Describe the disk and the subscribers, if an objective is missed because they are slow."""
     late = {name: one.value_ms or 0.0 for name, one in level.waits.items() if one.burning}
-    if not late.keys() & {PUBACK, QUEUES} or (scene.history.busiest(CONNECTION_POINT).value or 0.0) >= STRAINED:
+    if not late.keys() & {PUBACK, QUEUES}:
+        return []
+    shares = scene.history.busiest(CONNECTION_POINT).value, scene.history.busiest_of_late(CONNECTION_POINT)
+    if any((one or 0.0) >= STRAINED for one in shares):
         return []
     found, write_ms = [], scene.history.write_ms()
     if write_ms > level.target_ms / 2:
@@ -418,6 +423,7 @@ def bottleneck(scene: Scene, level: Level) -> tuple[str | None, str]:
     if share is not None and share >= BUSY:
         return busiest, f"{busiest} is the busiest layer, {_percent(share)}"
     waiting = {layer: scene.history.backlog(layer).value for layer in LAYERS if (shares[layer] or 0.0) >= IDLE}
+    waiting.pop(CONNECTION_POINT, None)  # their backlog counts replies, which cannot be compared with the input
     fullest = max(LAYERS, key=lambda layer: waiting.get(layer) or 0.0)
     backlog = waiting.get(fullest)
     if backlog is not None and backlog >= max(WAITING_S * (scene.rate or 0.0), 1):
