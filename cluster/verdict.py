@@ -154,7 +154,7 @@ def verdict(facts: WhyFacts, matches: bool, sequence: int, *, permitted: bool = 
         return Verdict("under_way", f"acknowledged up to {publisher['acknowledged']} so far")
     if not subscription["confirmed"]:
         return Verdict("before_subscription", "the subscription is not in force yet")
-    return Verdict("not_seen", "too old to be on record, or its publisher or the session has restarted since")
+    return Verdict("not_seen", "too old to be on record, or its publisher or the session has restarted or moved since")
 
 
 def progress_of(subscriber: SubscriberFacts, notification: NotificationFacts) -> Progress:

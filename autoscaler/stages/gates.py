@@ -35,7 +35,7 @@ def gate(cost: Cost, layer: str, wanted: int, scene: Scene, free: int = 0) -> Ga
     driven by load, so only budget and price apply.
     """
     size = scene.sizes[layer]
-    if layer == CONNECTION_POINT:  # `useful_points` has measured whether the load spreads, so no prediction is needed
+    if layer == CONNECTION_POINT and cost.on_conflict != "cost":  # `useful_points` has measured that the load spreads
         free = wanted
     for step in scene.ladder(layer).between(size + 1, wanted):
         waste = None if step <= free else _waste(cost, layer, size, step, scene)

@@ -23,7 +23,6 @@ from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.limit_watch import LimitWatch
 from cluster.connection_point.inspection.session_totals import SessionTotals
-from cluster.connection_point.journal import SaveBirth
 from cluster.connection_point.migration.arrivals import Arrivals
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
 from cluster.connection_point.mqtt.system_topics import SystemTopics
@@ -303,8 +302,7 @@ class ConnectionPoint:
 
         # Disk: close the journal batch after all steps that write to it, so that they share one sync.
         if parts.payloads.sparkplug.changes:
-            for key, record in parts.payloads.sparkplug.take_changes():
-                parts.journal.write(SaveBirth(key, record))
+            parts.births.flush()
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)

@@ -31,6 +31,7 @@ from cluster.connection_point.migration.release import Release
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.migration.shedding import Shedding
+from cluster.connection_point.mqtt.births import Births
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
@@ -108,6 +109,7 @@ class Parts:
 
         # Persistent state.
         self.payloads = payload_reader(config)
+        self.births = Births(membership, channel, journal, self.payloads.sparkplug)
         folds = self.folds = Folds(
             clock=clock,
             membership=membership,

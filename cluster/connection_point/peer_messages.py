@@ -27,6 +27,7 @@ from cluster.messages import (
     AdmitPublishers,
     AskBrokerMetrics,
     AwaitClient,
+    BirthsDeclared,
     BringSession,
     BrokerMetrics,
     Changed,
@@ -165,6 +166,8 @@ class PeerMessages:
             case DividePart():
                 if parts.login.takes_durable and not parts.session_sender.underway:
                     parts.divisions.begin(message)
+            case ShedClients() if parts.advertised is not None:
+                parts.shedding.take(msgspec.structs.replace(message, address=parts.advertised))
             case MeasureLoad() | ChooseClients() | ShedClients():
                 parts.shedding.take(message)
             case RetireDevice():
@@ -321,6 +324,8 @@ class PeerMessages:
                 parts.folds.notices.received(content)
             case FindProgress() | FoundProgress():
                 parts.folds.forwarders.received(content)
+            case BirthsDeclared():
+                parts.births.received(content)
             case OfferClient():
                 self._arrivals.offered(sender, content)
             case AboutOffer():

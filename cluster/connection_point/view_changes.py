@@ -84,6 +84,7 @@ class ViewChanges:
     def _view_changed(self) -> None:
         """Notify the parts that depend on the current or the next cluster membership view."""
         self._parts.interest.view_changed()
+        self._parts.births.view_changed()
         self._parts.initial_delivery.look_about()
         self._parts.client_departure.schedule_check()
 

@@ -21,7 +21,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.health import NEAR_PERCENT, OPEN_FILES, QUOTA_LIMIT_GAUGE, QUOTA_USED_GAUGE
 from cluster.messages import CONNECTION_POINT
 
-QUEUES, RULES, RETAINED, CLIENTS = "queues", "rules", "retained", "clients"
+QUEUES, RULES, RETAINED, CLIENTS, QUOTAS = "queues", "rules", "retained", "clients", "quotas"
 
 
 class _Budget(NamedTuple):
@@ -41,7 +41,13 @@ class Budgets:
         self._changes = b""
 
     def refusal(
-        self, givers: Mapping[int, float], takers: Collection[int], *, skip: Collection[str] = (), fill: float = 1.0
+        self,
+        givers: Mapping[int, float],
+        takers: Collection[int],
+        *,
+        skip: Collection[str] = (),
+        fill: float = 1.0,
+        spreads: bool = False,
     ) -> str:
         """Return why a move does not fit and which limit to raise, or "" if it fits.
 
@@ -50,6 +56,7 @@ class Budgets:
             takers: The slots that share them. One that has not started yet is empty.
             skip: The kinds of budget to ignore, such as RULES if no session with a rule will move.
             fill: The fraction of each limit that may be used.
+            spreads: Assume that rule state spreads evenly too.
         """
         known = {
             peer.slot: one.counters for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT
@@ -57,11 +64,14 @@ class Budgets:
         counters = {slot: known.get(slot, {}) for slot in (*givers, *takers)}
         for kind, gauge, what, setting, default, limit_gauge in self._budgets([counters[slot] for slot in givers]):
             held = {slot: one.get(gauge, 0) for slot, one in counters.items()}
-            limits = {slot: max(int(fill * one.get(limit_gauge, default)), 1) for slot, one in counters.items()}
+            usable = 1 if kind == QUOTAS else fill  # a user may well use all of a small quota
+            limits = {slot: max(int(usable * one.get(limit_gauge, default)), 1) for slot, one in counters.items()}
             receivers = takers
             if kind == RETAINED:  # only a leaver hands them over, and all to the lowest slot
                 arriving, receivers = sum(held[slot] for slot in givers if givers[slot] >= 1), [min(takers)]
-            elif kind == RULES:  # a few sessions hold most of the state, so any one taker may get all of it
+            elif (
+                kind == RULES and not spreads
+            ):  # a few sessions hold most of the state, so any one taker may get all of it
                 arriving = sum(held[slot] for slot in givers)
             else:
                 arriving = ceil(sum(held[slot] * share for slot, share in givers.items()) / len(takers))
@@ -69,7 +79,7 @@ class Budgets:
             allowed = max([1, *(held[slot] / limits[slot] for slot in givers)])
             for slot in receivers if arriving and kind not in skip else ():
                 if (needed := held[slot] + arriving) / limits[slot] > allowed:
-                    space = f"{limits[slot]:,}" + (f" at {fill:.0%} of its limit" if fill < 1 else "")
+                    space = f"{limits[slot]:,}" + (f" at {fill:.0%} of its limit" if usable < 1 else "")
                     problem = f"connection_point {slot} would hold about {needed:,} {what}"
                     return f"{problem}, but has space for {space}; raise {setting}"
         return ""
@@ -99,6 +109,6 @@ class Budgets:
         quotas = {key: limit for one in givers for key, limit in one.items() if key.startswith(QUOTA_LIMIT_GAUGE)}
         for key, limit in quotas.items():
             _, setting, subject = key.split(":", 2)
-            kind = RETAINED if "valid" in setting else CLIENTS
+            kind = RETAINED if "valid" in setting else QUOTAS
             what = f"{setting.partition('.')[2].replace('_', ' ')} of {subject}"
             yield _Budget(kind, f"{QUOTA_USED_GAUGE}{setting}:{subject}", what, setting, limit)

@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from cluster.config import Config
-from cluster.coordinator.budgets import RULES, Budgets
+from cluster.coordinator.budgets import QUOTAS, RULES, Budgets
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.shared import SharedState
 from cluster.health import NEAR_PERCENT
@@ -277,7 +277,7 @@ class Rebalancing:
                 for slot, one in self._chosen.items()
                 if taker in one.waiting
             }
-            if refusal := self._budgets.refusal(fractions, [taker], skip=[RULES], fill=NEAR_PERCENT / 100):
+            if refusal := self._budgets.refusal(fractions, [taker], skip=[RULES, QUOTAS], fill=NEAR_PERCENT / 100):
                 reason = refusal
                 for slot in fractions:
                     del self._chosen[slot].waiting[taker]

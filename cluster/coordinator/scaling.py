@@ -8,7 +8,7 @@ from typing import Any
 
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
 from cluster.config.ports import port_collisions, ports_of_slot_zero
-from cluster.coordinator.budgets import QUEUES, Budgets
+from cluster.coordinator.budgets import QUEUES, QUOTAS, RETAINED, Budgets
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
@@ -212,8 +212,9 @@ class ScaleRequests:
             if peer in peers and peer.slot not in slots:
                 raise TargetError(reason)
         leavers = {slot: 1 for slot in self._shared.stored.wanted[CONNECTION_POINT] if slot not in slots}
-        # Moved queues have a second budget, so they need not block a replacement or a drain.
-        if reason := self.budgets.refusal(leavers, slots, skip=() if shrinks else [QUEUES]):
+        # A replacement or a drain keeps the total space, and what arrives beyond these limits is kept.
+        skip = () if shrinks else (QUEUES, RETAINED, QUOTAS)
+        if reason := self.budgets.refusal(leavers, slots, skip=skip, spreads=not shrinks):
             raise TargetError(f"{reason}, or retry when less is in use")
 
     def _check_ports(self, slots: list[int]) -> None:

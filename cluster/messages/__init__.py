@@ -234,7 +234,7 @@ from cluster.messages.rebalancing import (
 )
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
 from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
-from cluster.messages.relay import FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
+from cluster.messages.relay import BirthsDeclared, FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reload import Reload, Reloaded, ReloadMessage
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
@@ -367,6 +367,7 @@ __all__ = [
     "AwaitClient",
     "Batch",
     "Begin",
+    "BirthsDeclared",
     "BringSession",
     "Broadcast",
     "BrokerMetrics",

@@ -47,6 +47,8 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     """Whether the client's connection is on its way to the receiver too."""
     given: list[SharedMatch] = []
     """What the session's shared subscriptions have received since BringSession."""
+    away_ms: int | None = None
+    """How long the client has been offline, which counts towards its will delay and expiry. None restarts both."""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):

@@ -41,8 +41,25 @@ class FoundProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     """Whether the publisher cannot be asked, and is only known to be connected at that time."""
 
 
+class BirthsDeclared(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=53, gc=False):
+    """The aliases of Sparkplug edge nodes. Only new ones replace those that the receiver has."""
+
+    records: list[bytes]
+    are_new: bool
+
+
 AboutRules = SharedRuleSkipped | FindProgress | FoundProgress
-Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | AboutInterest | AboutRules | OfferClient | AboutOffer
+Relayed = (
+    AboutValid
+    | AboutSession
+    | AboutClient
+    | AboutMetrics
+    | AboutInterest
+    | AboutRules
+    | BirthsDeclared
+    | OfferClient
+    | AboutOffer
+)
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):

@@ -128,6 +128,13 @@ class SparkplugDecoder:
         encode = msgspec.msgpack.encode
         return [encode((user, key, one)) for user, own in self._declared.items() for key, one in own.items()]
 
+    def adopt(self, records: Iterable[bytes], *, replaces: bool) -> None:
+        """Add the records of another process, as changes."""
+        for record in records:
+            user, key, declared = msgspec.msgpack.decode(record, type=SavedBirth)
+            if replaces or key not in self._declared.get(user, ()):
+                self._change(user, key, declared)
+
     def declared_for(self, user: str | None, topics: Iterable[str]) -> dict[str, _Declared]:
         """Return the declarations with which a user's messages on these topics are decoded."""
         own = {} if user is None else self._declared.get(user, {})
@@ -135,9 +142,12 @@ class SparkplugDecoder:
 
     def declare(self, user: str, topic: str, declared: _Declared) -> None:
         """Adopt declarations from another process."""
-        if self.changes is not None:
-            self.changes[user, _key(topic)] = declared
-        self._store(user, _key(topic), declared)
+        self._change(user, _key(topic), declared)
+
+    def _change(self, user: str, key: tuple[str, ...], declared: _Declared) -> None:
+        if self.changes is not None and declared != self._take(user, key):
+            self.changes[user, key] = declared
+        self._store(user, key, declared)
 
     def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
         """Like `decode`, but name a command's metrics `command.NAME`, because nothing has measured their values."""

@@ -796,7 +796,7 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
 
 
 class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):
-    """This connection point is being removed: open a session at one of `addresses` (host:port), then send Moved here.
+    """The client should move: open a session at one of `addresses` (host:port), then send Moved here.
 
     The old connection works normally until the client sends Moved. A client that does not migrate eventually receives
     Bye `shutdown`.

@@ -49,7 +49,9 @@ class LimitWatch:
         self._refused_ms = {key: at_ms for key, at_ms in self._refused_ms.items() if now_ms - at_ms < 1000 * RECENT_S}
         has_dropped = self._has_risen("dropped", self._parts.counters["dropped_quota"])
         uses = [*self._pools(has_dropped), *self._queues(has_dropped), *self._rules()]
-        self.gauges = {"limit_used_percent": max([use.percent for use in uses])} | self._quota_gauges()
+        self.gauges = {
+            "limit_used_percent": max([use.percent for use in uses if use.setting != MEMORY])
+        } | self._quota_gauges()
         if self._parts.connections.possible:
             self.gauges["connections_possible"] = self._parts.connections.possible
         fullest: dict[tuple[str, bool], LimitUse] = {}

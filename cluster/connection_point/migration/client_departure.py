@@ -34,8 +34,6 @@ MOVING_AT_ONCE = 500
 
 A client that exceeds this by itself moves alone.
 """
-SHARED_PORT_TRIES = 8
-"""How often a client tries the address that it is sent to, because a shared port may lead it back here."""
 PATIENCE_MS = 1000
 """How long to wait for a client to move before asking other clients in its place.
 
@@ -119,7 +117,7 @@ class ClientDeparture:
     def ask(self, session: Session, address: str) -> None:
         """Ask an SDK client to move from a connection point that stays."""
         session.was_asked_to_move = True
-        self._out.write(session, frames.Move([address] * SHARED_PORT_TRIES))
+        self._out.write(session, frames.Move([address]))
 
     def after_barrier(self, action: Callable[[], None]) -> None:
         """Call `action` once the notifications now in flight to here have arrived, unless a recovery comes first."""

@@ -89,14 +89,13 @@ class ClientMoves:
             return None if session.as_durable.will_hold_s else UNNOTICED
         if connection.full_ms is not None or (durable is None and not is_live(session)):
             return None
-        if not connection.is_mqtt and durable is None:
-            return None if session.subscriptions.replays else UNNOTICED  # a rule with `warm` would restart
+        if not connection.is_mqtt:
+            # A rule with `warm` would restart, and a durable client that does not reconnect would end.
+            return None if durable is not None or session.subscriptions.replays else UNNOTICED
         if self._release.can_follow(connection, slot):
             return UNNOTICED
         if connection.forwarded_by is not None or session.client_id in self._disconnected:
             return None
-        if not connection.is_mqtt:  # it must not end up forwarded for good
-            return RESUMES if connection.is_passable and self._membership.is_beside(slot) else None
         if connection.is_pinned or session.ends_with_connection:  # it would return here, or lose its subscriptions
             return None
         return RESUMES if durable is not None else None if session.subscriptions.held else RECONNECTS
@@ -108,9 +107,9 @@ class ClientMoves:
             connection = self._connection(session)
             if connection is not None and self.disruption(session, slot) != UNNOTICED:
                 self._disconnected[session.client_id] = self._clock.now_ms
-                returning += connection.is_mqtt
+                returning += 1
             if connection is None or session.durable is not None:
-                self._durable.move(session, slot, address)
+                self._durable.move(session, slot)
             elif connection.is_mqtt:
                 self._clean.begin(connection, session, slot)
             elif address:
@@ -126,7 +125,7 @@ class ClientMoves:
             if not left or now_ms - connection.since_ms < FORWARDED_MS:
                 break
             if session is not None and slot is not None and self.disruption(session, slot) == UNNOTICED:
-                self._durable.move(session, slot, "")
+                self._durable.move(session, slot)
                 left -= 1
 
     def tick(self) -> None:

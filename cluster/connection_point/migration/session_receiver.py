@@ -232,6 +232,8 @@ class SessionReceiver:
         arrival.finishing, session.awaits_socket = True, message.brings_socket
         entries, shared, given = _entries_decoder.decode(message.entries), shared_numbers(session), set(message.given)
         durable.take_over(message.state, message.deliveries, entries, message.marks, shared=shared, given=given or ())
+        if message.away_ms is not None and self._clock.now_ms:
+            durable.detached_ms = self._clock.now_ms - message.away_ms
         self._replays.take_over(session, message.replays)
         if session.folds:
             self._fold_resumption.take_over(session, message.folds, {mark[:2]: mark[2] for mark in message.marks})

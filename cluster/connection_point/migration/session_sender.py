@@ -156,9 +156,9 @@ class SessionSender:
         for durable in sessions:
             durable.keep_marks(marks.of(durable.publishers))
 
-    def move(self, session: Session, receiver: int, address: str) -> None:
-        """Add a session to a batch that is not frozen. An SDK client is later redirected to `address`."""
-        hand, self._addresses = self._add(session), [address]
+    def move(self, session: Session, receiver: int) -> None:
+        """Add a session to a batch that is not frozen."""
+        hand, self._addresses = self._add(session), []
         hand.receiver, hand.chosen_ms = receiver, self._clock.now_ms
         if len(self._hands) <= PER_TICK:  # `tick` offers the others
             self._bring(hand)
@@ -266,6 +266,7 @@ class SessionSender:
             replays,
             connection is not None and connection.is_relocating,
             hand.session.given or [],
+            None if durable.detached_ms is None or durable.will_hold_s else self._clock.now_ms - durable.detached_ms,
         )
         self._channel.send(hand.receiver, message)
 
@@ -338,7 +339,7 @@ class SessionSender:
         if not self._flushes or not self.all_held:
             return
         self._flushes = False
-        for hand in [one for one in self._hands.values() if not self.can_move(one.session)]:
+        for hand in [one for one in self._hands.values() if not self._may_freeze(one)]:
             self.ended(hand.session)
         if not self._hands:
             return
@@ -350,6 +351,11 @@ class SessionSender:
             assert hand.receiver is not None, "held by nobody"
             hand.session.as_durable.freeze(hand.receiver)
         self._journal.then(partial(self._freeze, list(self._hands.values())))
+
+    def _may_freeze(self, hand: DepartingSession) -> bool:
+        session = hand.session
+        has_sdk_client = session.connection is not None and not (session.is_condition or self._mqtt_connection(session))
+        return self.can_move(session) and not (has_sdk_client and hand.chosen_ms is not None)
 
     def _freeze(self, batch: list[DepartingSession]) -> None:
         """Start sending the sessions to their new connection points, now that the decision to do so is on disk."""

@@ -2,7 +2,7 @@
 
 Both belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
 `receipts.py` use the identifiers. The will is published once the client has been offline for the will delay, or when
-the session ends earlier [3.1.2-8]. The delay restarts after a crash or a move.
+the session ends earlier [3.1.2-8]. The delay restarts after a crash.
 
 A will that is due moves from the session to a note (`notes.py`) in one write, and the note is deleted when the will is
 acknowledged. After a crash the will is published again under the same id, so that subscribers get it once.

@@ -56,7 +56,7 @@ def test_the_quotas_of_different_users_do_not_add_up():
 def test_state_that_does_not_spread_must_fit_one_taker(gauge, size):
     machine = holding(*[{gauge: size}] * 3)
     assert refusal(machine, connection_points=2)
-    assert refusal(machine, replace=[[CONNECTION_POINT, 2]])
+    assert not refusal(machine, replace=[[CONNECTION_POINT, 2]])
     assert not machine._budgets.refusal({2: 0.5}, [0], skip=[RULES])
 
 

@@ -132,3 +132,16 @@ async def test_a_device_that_is_passed_at_its_login_does_not_count_as_silent():
         clients.tick(clients.clock.now_ms, 1000)
         device.send(PublishPacket("level", b"1", 1, packet_id=1))
         await device.get(PubackPacket)
+
+
+@conversation
+async def test_a_bridge_that_returns_to_a_new_connection_point_needs_no_new_sparkplug_birth():
+    async with shared_cluster(1) as cluster:
+        bridge, birth = await device_of(cluster), sparkplug(metric(name="t", alias=1, int=0))
+        bridge.send(PublishPacket("spBv1.0/g/NBIRTH/n", birth), DisconnectPacket())
+        await bridge.ended()
+        await replace(cluster)
+        bridge, data = await device_of(cluster), ("spBv1.0/g/NDATA/n", sparkplug(metric(alias=1, int=7)))
+        await bridge.subscribe("#?t == 7")
+        bridge.send(PublishPacket(*data))
+        assert await bridge.message() == data

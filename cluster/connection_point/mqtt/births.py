@@ -1,0 +1,42 @@
+"""Stores the aliases that Sparkplug births declare, and copies them to the other connection points.
+
+An edge node behind a bridge does not repeat its birth when the bridge reconnects, which may be to any connection point.
+"""
+
+from __future__ import annotations
+
+from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.journal import Journal, SaveBirth
+from cluster.connection_point.state.membership import Membership
+from cluster.messages import BirthsDeclared
+from cluster.payloads.sparkplug import SparkplugDecoder
+
+
+class Births:
+    def __init__(self, membership: Membership, channel: PeerChannel, journal: Journal, known: SparkplugDecoder) -> None:
+        self._membership = membership
+        self._channel = channel
+        self._journal = journal
+        self._known = known
+        self._informed: list[int] = []
+
+    def flush(self, *, is_news: bool = True) -> None:
+        """Store the changed declarations, and send them on if they were made here."""
+        changes = self._known.take_changes()
+        for key, record in changes:
+            self._journal.write(SaveBirth(key, record))
+        if is_news and (records := [record for _, record in changes if record]):
+            for slot in self._informed:
+                self._channel.send(slot, BirthsDeclared(records, True))
+
+    def view_changed(self) -> None:
+        """Send all declarations to the connection points that have joined."""
+        former, self._informed = self._informed, self._membership.others
+        for slot in self._informed:
+            if slot not in former and (records := self._known.records()):
+                self._channel.send(slot, BirthsDeclared(records, False))
+
+    def received(self, message: BirthsDeclared) -> None:
+        self.flush()
+        self._known.adopt(message.records, replaces=message.are_new)
+        self.flush(is_news=False)
