@@ -41,6 +41,8 @@ def rebalance(ctx: click.Context, config_path: str | None, plan: bool, no_wait: 
         if not plan:
             click.echo("kittiwake: rebalancing continues; see `kittiwake top`", err=True)
         raise
+    if plan and result["moved"]:
+        click.echo("kittiwake: the clients were moved by a run that was already under way, not by this plan", err=True)
     click.echo(json.dumps(result, indent=2) if as_json else _describe(result))
     ctx.exit(1 if result["state"] == "uneven" and not plan else 0)
 

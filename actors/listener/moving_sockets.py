@@ -50,7 +50,10 @@ class MovingSockets:
         task.add_done_callback(self._tasks.discard)
 
     async def _adopt(self, client: socket.socket, passed: PassedSocket) -> None:
-        await self.is_serving.wait()
+        with contextlib.ExitStack() as cleanup:
+            cleanup.enter_context(client)
+            await self.is_serving.wait()
+            cleanup.pop_all()
         client.setblocking(False)
         with contextlib.suppress(OSError):  # the client has already disconnected
             await self._attach(client, passed)

@@ -367,10 +367,11 @@ class ConnectionPoint:
 
         # Durable sessions and their migration.
         parts.durable_sessions.tick()
-        parts.client_departure.tick()
         if is_housekeeping_due or parts.client_departure.moving is not None:
+            parts.client_departure.tick()
             parts.client_moves.tick()
-        parts.shedding.tick()
+        if parts.shedding.request is not None:
+            parts.shedding.tick()
         parts.session_sender.tick(now_ms)
         parts.session_receiver.tick(now_ms)
 

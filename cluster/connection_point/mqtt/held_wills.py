@@ -15,13 +15,14 @@ from cluster.connection_point.publishing.finished_publishers import FinishedPubl
 from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
-from cluster.messages import COORDINATOR_PEER, Send
+from cluster.messages import COORDINATOR_PEER, Log, Send
 from cluster.messages.sessions import AwaitClient
 from cluster.users.gate import Gate, LoggedIn
 from cluster.users.permission import Permission
 from cluster.wire.frames import PublishAgain
 from cluster.wire.mqtt_state import DetachedPublication
 
+EXPLAIN_MS = 10_000
 AT_ONCE = 2000
 """Maximum number of wills that are published in one second."""
 
@@ -44,6 +45,7 @@ class HeldWills:
         self._gate = gate
         self._publishers = publishers
         self._finished = finished
+        self._quiet_until_ms = 0
         self.held: OrderedDict[str, tuple[int, LoggedIn, DetachedPublication]] = OrderedDict()
         """By client id, oldest first: since when, the login, and the will."""
 
@@ -84,9 +86,16 @@ class HeldWills:
         for _ in range(len(self.held) if everything else min(len(self.held), AT_ONCE)):
             client_id, (since_ms, login, will) = next(iter(self.held.items()))
             if not everything and self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s:
+                self._explain_wait(client_id, since_ms)
                 return
             del self.held[client_id]
             self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, is_over=True)))
             if isinstance(permission := self._gate.current(login, self._clock.time_us // 1000), Permission):
                 self._publishers.publish(client_id, 0, permission, will)
                 self._finished.add((client_id, will.instance))
+
+    def _explain_wait(self, client_id: str, since_ms: int) -> None:
+        if self._clock.now_ms >= max(since_ms + EXPLAIN_MS, self._quiet_until_ms):
+            self._quiet_until_ms = self._clock.now_ms + 3 * EXPLAIN_MS
+            missing = f"{len(self.held):,} of the moved clients, such as {client_id!r}, did not return yet"
+            self._out.append(Log(f"{missing}; their wills, and a removal of this slice, wait for mqtt.will_hold_s"))

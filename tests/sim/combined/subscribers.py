@@ -78,7 +78,7 @@ class Subscriber(MqttClient, Session):
         self.accounts, self._qos = {topics: account}, 2 if "qos2" in run.features else 1
         if topics == "dev/#" and is_persistent and run.rng.random() < 0.15:
             self.accounts[COPY + topics] = Account(ledger, f"{name}'s copy", login)
-        self._unreleased, self._is_asking, self._begun = set(), False, 0
+        self._unreleased, self._is_asking, self._begun = {}, False, 0
 
     def order(self, change):
         super().order(change)
@@ -110,8 +110,8 @@ class Subscriber(MqttClient, Session):
                 return False
         if is_new:
             # An open QoS 2 handshake outlasts its subscription, but not its session.
-            if not all(one.is_resumed for one in self.connections[self._begun :]):
-                self._unreleased.clear()
+            begun = [at for at, one in enumerate(self.connections) if at >= self._begun and not one.is_resumed]
+            self._unreleased = {one: at for one, at in self._unreleased.items() if at > max(begun, default=-1)}
             self._begun = len(self.connections)
             for account in self.accounts.values():
                 account.reset()
@@ -142,7 +142,7 @@ class Subscriber(MqttClient, Session):
             require(max(packet.reasons, default=0) < 0x80, f"liveness: {self.name} gets {packet}")
             self._is_asking = False
         elif isinstance(packet, packets.PubrelPacket):
-            self._unreleased.discard(packet.packet_id)
+            self._unreleased.pop(packet.packet_id, None)
             connection.send(packets.PubcompPacket(packet.packet_id))
         elif packet.qos < 2:
             self._take(connection, packet)
@@ -150,7 +150,7 @@ class Subscriber(MqttClient, Session):
                 connection.send(packets.PubackPacket(packet.packet_id))
         else:
             if packet.packet_id not in self._unreleased:
-                self._unreleased.add(packet.packet_id)
+                self._unreleased[packet.packet_id] = self.connections.index(connection)
                 self._take(connection, packet)
             if self.run.has_faults and self.run.sometimes("handshakes", 0.2):
                 # The handshake stays open while other faults occur, and resumes on the next connection.

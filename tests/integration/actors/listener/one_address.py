@@ -46,6 +46,9 @@ class SharedCluster(Sockets):
             port = msgspec.structs.replace(self.config.client_port, host=MACHINES[peer.slot])
             self.config = msgspec.structs.replace(self.config, client_port=port)
         await super()._start_role(peer, incarnation, client_address)
+        if self.apart and peer.layer == CONNECTION_POINT:  # sockets cannot be passed between machines
+            self.shells[peer].clients.moving.close()
+            self.shells[peer].clients.moving = None
 
     def point(self, slot: int) -> Any:
         return self.roles[Peer(CONNECTION_POINT, slot)].machine
