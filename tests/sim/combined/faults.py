@@ -152,15 +152,18 @@ class Faults:
     async def _age(self):
         """Wait until moved sessions have deleted their marks for deduplication, and then cause retransmissions."""
 
-        def marks():
-            stored = [one.marks for disk in self.assembly.session_disks.values() for one in disk.read().sessions]
-            held = [one.marks is not None for own in self.network.parts().values() for one in own.resident_sessions]
-            return any(stored + held) and "the marks of a moved session stay"
+        def marked():
+            disks, points = self.assembly.session_disks.items(), self.network.parts().items()
+            stored = {(at, one.session) for at, disk in disks for one in disk.read().sessions if one.marks}
+            return stored | {
+                (at, one.number) for at, own in points for one in own.resident_sessions if one.marks is not None
+            }
 
         await self._move()
         await asyncio.sleep(1)
         self.run.pace_s = 5
-        await self.run.settled(marks)
+        moved = marked()  # a session that follows its socket later has new marks, under a new number
+        await self.run.settled(lambda: moved & marked() and "the marks of a moved session stay")
         self.run.pace_s = 1
         await self._ambush([journal.Append], "ageing")
 
