@@ -11,8 +11,10 @@ from actors.process_table import with_descendants
 from bench.common.brokers import command_process
 from bench.common.servers import unused_port
 from bench.fleet.mixed import MixedFleet
+from cluster.mqtt.packets import PublishPacket
 from tests.support.disks import filled, tmpfs
-from tests.support.waiting import until
+from tests.support.mqtt.device import Device
+from tests.support.waiting import deadline
 
 
 def end(process, number):
@@ -32,6 +34,15 @@ def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
         lines = (tmp_path / "stderr").read_text().splitlines()
         return sum("connection_point 0 waits for disk space" in line for line in lines)
 
+    async def exhaust(before):
+        """Use up the space that SQLite has within its files, which can last the fleet for ever."""
+        filler = await Device().connect(port, "filler")
+        async with deadline():
+            while waits() == before:
+                filler.send(PublishPacket(f"$filler/{os.urandom(4).hex()}", b"x" * 50_000, retain=True))
+                await asyncio.sleep(0.05)
+        await Device.close_all()
+
     async def scenario():
         async with contextlib.AsyncExitStack() as brokers:
 
@@ -45,7 +56,7 @@ def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
                 for ending in (None, signal.SIGTERM, signal.SIGKILL):
                     traffic, before = asyncio.create_task(fleet.run()), waits()
                     with filled(disk):
-                        await until(lambda: waits() > before)  # noqa: B023
+                        await exhaust(before)
                         for name in names:
                             fleet.power_off(name)
                             fleet.command(name)
@@ -65,5 +76,5 @@ def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
         assert not list(disk.rglob("*.damaged*"))
 
     disk.mkdir()
-    with tmpfs(disk, 32):
+    with tmpfs(disk, 64):
         asyncio.run(scenario())

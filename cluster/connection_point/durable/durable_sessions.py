@@ -183,7 +183,7 @@ class DurableSessions:
         It is ready once the connection is recorded on disk and the matchers have confirmed its subscription changes.
         """
         greeting = session.greeting
-        if greeting is None or session.awaits_takeover:
+        if greeting is None or session.awaits_takeover or session.durable is None:
             return
         durable = session.as_durable
         self._changes.update_groups(session)

@@ -683,7 +683,7 @@ def test_sessions_that_live_elsewhere_or_move_are_reached_by_tls(authority: Auth
 
     async def main() -> None:
         certificate, key = map(str, authority.certificate("broker.example"))
-        settings = ClientPort(port=0, tls=TlsFiles(certificate=certificate, key=key))
+        settings = ClientPort(port=0, shared=False, tls=TlsFiles(certificate=certificate, key=key))
         stored = encode(users_from(yaml.safe_dump(users(lab="operator")).encode(), "users", tmp_path))
         async with sockets(layers=Layers(connection_points=2), client_port=settings) as cluster:
             await cluster.admin.users(stored)
