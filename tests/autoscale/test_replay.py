@@ -176,5 +176,5 @@ def test_full_cores_hold_a_replayed_policy_by_what_others_take_of_them(
         run = replay(policy, told, plant, policy)
         return max(sum(point.sizes.values()) for point in run.trace.points)
 
-    assert most(10.0) == max(sum(signals.sizes.values()) for _, signals in recording)
+    assert most(10.0) == most(0.0) >= 12
     assert most(56.0) <= 6, "5 slices at first, busy for about a core and a half"

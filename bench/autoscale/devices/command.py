@@ -40,7 +40,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     add("--devices", type=int, default=210)
     add("--message-ms", type=float, default=7.0, help="a connection point's pause per publication and notification")
     add("--capacity", type=float, help="messages per second of one connection point (default: measure it)")
-    add("--rise", type=float, default=60.0, help="seconds in which the load rises")
+    add("--rise", type=float, default=30.0, help="seconds in which the load rises")
     add("--after", type=float, default=600.0, help="seconds for the policy to scale in, before the benchmark does")
     add("--timeout", type=float, default=120.0, help="seconds that any other phase may wait for its goal")
     add("--policy", type=Path, default=THIS_CHECKOUT / "configs/autoscaler.yaml", metavar="FILE")
