@@ -25,6 +25,8 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     """(number, filter text, slow-consumer policy, encoded filter) of each subscription."""
     context: dict[str, bool | int | float | str] = {}
     """The client's context: the values of the `$name` variables in its subscriptions' filters."""
+    guest: tuple[str, str, bytes] | None = None
+    """The fields of the client's `GuestLogin`, by which the offline session follows changes of its role."""
 
 
 class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):

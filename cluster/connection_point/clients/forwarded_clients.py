@@ -64,7 +64,7 @@ class ForwardedClients:
         self.channel = channel
         self._connections = connections
         self._turns = turns
-        self._last_number = 0
+        self._last_number = -1  # never used, because HomeFound confirms a move with this number
         self._checked: View | None = None
         self._early: list[tuple[int, FromClient]] | None = []
         """Messages that arrived before this connection point knew the users; None once it serves clients."""

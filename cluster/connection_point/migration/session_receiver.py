@@ -53,6 +53,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.view.routing import access_point_of
+from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import PUBLISHER_PREFIX
 
 NOTIFY_AGAIN_MS = 1_000
@@ -198,6 +199,7 @@ class SessionReceiver:
         key = client_key(self._membership.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
         session = self._durable_sessions.detached(durable, access_point)
+        session.guest = None if message.guest is None else GuestLogin(*message.guest)
         self._replays.open_held(session)
         self._fold_resumption.open_held(session)
         arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session)

@@ -223,8 +223,10 @@ class SessionSender:
             hand.receiver = able[hand.handover % len(able)]
         subscriptions = [(number, *held) for number, held in sorted(durable.subscriptions.items())]
         hand.held, hand.retry_ms = False, None
+        login = hand.session.guest
+        guest = None if login is None else (login.role, login.source, login.terms)
         message = BringSession(
-            hand.handover, durable.client_id, self.frozen, durable.after(), subscriptions, dict(durable.context)
+            hand.handover, durable.client_id, self.frozen, durable.after(), subscriptions, dict(durable.context), guest
         )
         self._channel.send(hand.receiver, message)
 

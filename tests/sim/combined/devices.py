@@ -247,6 +247,8 @@ class Device(MqttClient):
             owed = [*connection.unanswered] if is_calm and not run.crashes else []
             if connection.said_goodbye:
                 unwanted += [connection.will] if is_calm and not run.crashes else []
+            elif run.crashes and connection.socket in run.network.relocated:
+                pass  # a crash can leave its will held, and its return then drops the will
             elif connection.will and (is_calm or self.is_persistent):
                 owed.append(connection.will)
             for message in filter(self._ledger.is_allowed, owed):

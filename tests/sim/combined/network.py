@@ -123,6 +123,7 @@ class Network:
     def __init__(self, config, rng, kind=CheckedAssembly):
         self.rng, self.loop = rng, asyncio.get_running_loop()
         self.sockets, self._count, self._is_due = {}, 0, False
+        self.relocated = set()
         self.stalled = defaultdict(float)
         """Until when a lane (sender, receiver) or the disk of a slice stands still."""
         self.full, self._waiting = defaultdict(float), {}
@@ -243,6 +244,7 @@ class Network:
         number, incarnations, taker = self._count, self.assembly.incarnations, giver._replace(slot=order.slot)
         if socket := self.sockets.pop(order.connection, None):
             self.sockets[number], socket.number, socket.is_paused = socket, number, True
+            self.relocated |= {socket} if order.state else set()
             socket._up.extendleft(filter(None, [order.unread]))
         self.loop.call_soon(self.feed, giver, m.ClientClosed(order.connection))
 

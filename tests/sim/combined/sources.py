@@ -143,7 +143,12 @@ class Sensor:
         is_unannounced = not self._options["others"] and run.rng.random() < 0.1
         reading |= {"id": next(self._world.ids)} | ({"c": 1} if is_unannounced else {})
         matching = [wish for wish in self._world.wishes if wish.is_awake and wish.filter.matches(reading)]
-        if not any(one.name.endswith("/plain") for one in run.network.sockets.values()):
+        opened = [
+            (one, run.network.parts().get(one.peer))
+            for one in run.network.sockets.values()
+            if one.name.endswith("/plain")
+        ]
+        if not any(parts and one.number in parts.table.connections for one, parts in opened):
             # An ordinary session has ended with its connection, even if its client has yet to notice.
             matching = [wish for wish in matching if wish.name != "plain"]
         gaps = [wish.gaps for wish in matching]
