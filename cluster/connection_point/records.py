@@ -95,6 +95,8 @@ class Connection:
     """The slot of the remote connection point that stores the client's durable session, if any."""
     asked: frames.Hello | None = None
     """The client's login frame, while the coordinator is being asked where its durable session is stored."""
+    had_session_here: bool = False
+    """Whether that session was still here, on its way out, when the coordinator was asked."""
     waits: bool = False
     """The next frame is blocked, for example by a recovery or by too many pending subscription changes."""
     full_ms: int | None = None

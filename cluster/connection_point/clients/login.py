@@ -367,6 +367,7 @@ class Login:
 
     def _ask(self, connection: int, hello: frames.Hello) -> None:
         self._asking[hello.client_id] += 1
+        self._table.connections[connection].had_session_here = self._resident_sessions.find(hello.client_id) is not None
         self._out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
 
     def tick(self) -> None:
@@ -388,6 +389,13 @@ class Login:
         if connection is None or hello is None or hello.client_id != client_id:
             if home == self._membership.slot:
                 self._not_begun(client_id)
+            return None
+        if (
+            home == self._membership.slot
+            and connection.had_session_here
+            and self._resident_sessions.find(client_id) is None
+        ):
+            self._ask(connection.number, hello)  # the answer is older than the move, and would create a second session
             return None
         if home == self._membership.slot and self._is_frozen(client_id):
             home, address = -1, ""

@@ -245,7 +245,7 @@ class SessionSender:
                 self._release.disconnect(connection)
         elif hand.session.connection is not None:
             address = next((one for one in self._addresses if one), "")
-            code = "redirect" if address else "unavailable"
+            code = "redirect" if address or hand.session.is_condition else "unavailable"
             bye = Bye(code, "the durable session moves to another connection point", address)
             self._connections.refuse(self._table.connections[hand.session.connection], bye)
         durable = hand.session.as_durable

@@ -158,7 +158,7 @@ def test_a_session_is_not_begun_where_it_would_have_to_leave_at_once() -> None:
     assert edge.machine.gauges()["durable_sessions"] == 0
 
 
-def test_a_frozen_session_takes_no_login_and_other_sessions_do() -> None:
+def with_a_frozen_session() -> Bench:
     before = Bench(others=True)
     connection = greet(before)
     live_here(before, connection)
@@ -168,7 +168,20 @@ def test_a_frozen_session_takes_no_login_and_other_sessions_do() -> None:
     session.freeze(OTHER)
     before.drain()
     before.sync()
-    bench = before.again()
+    return before.again()
+
+
+def test_a_login_asks_again_if_its_session_has_left_since_the_coordinator_answered() -> None:
+    bench = with_a_frozen_session()
+    connection, parts = greet(bench), bench.machine.parts
+    parts.durable_sessions.end(*parts.table.sessions.values())  # as when the receiver has taken it
+    live_here(bench, connection)
+    assert bench.machine.gauges()["durable_sessions"] == 0
+    assert parts.table.connections[connection].asked is not None
+
+
+def test_a_frozen_session_takes_no_login_and_other_sessions_do() -> None:
+    bench = with_a_frozen_session()
     live_here(bench, connection := greet(bench))
     assert bench.bye(connection).code == "unavailable"
     greet(bench, "another")
