@@ -43,7 +43,10 @@ class Cluster:
         self._own = random.Random(seed + 1_000_000)
         costs = FAST if scenario.fast else TYPICAL
         truth = {
-            layer: {name: 0.0 if name == "m" else costs[layer][name] * math.exp(self._own.gauss(0, 0.35)) for name in NAMES[layer]}
+            layer: {
+                name: 0.0 if name == "m" else costs[layer][name] * math.exp(self._own.gauss(0, 0.35))
+                for name in NAMES[layer]
+            }
             for layer in LAYERS
         }
         self.truth = CapacityModel({layer: {k: max(v, 1e-12) for k, v in truth[layer].items()} for layer in LAYERS})
