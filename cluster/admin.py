@@ -75,6 +75,7 @@ class Admin:
         matchers: int | None = None,
         exit_points: int | None = None,
         matcher_copies: int | None = None,
+        workers: int | None = None,
         replace: Sequence[tuple[str, int]] = (),
         strategy: str | None = None,
         wait: bool = True,
@@ -85,6 +86,7 @@ class Admin:
         Args:
             matchers: The number of partitions of the subscriptions.
             matcher_copies: The number of complete copies of the matcher layer, which share the publications.
+            workers: The number of processes with one slice of each layer. Excludes the other sizes and `replace`.
             replace: (layer, slot) of slices to replace with new processes.
             wait: Whether to wait until the operation's `state` is done or aborted. If it is merged into a later
                 operation, that one is awaited and returned.
@@ -93,7 +95,7 @@ class Admin:
         Raises:
             KittiwakeError: The request was refused, or the timeout expired. A timeout does not stop the operation.
         """
-        counts = (connection_points, access_points, matchers, exit_points, matcher_copies)
+        counts = (connection_points, access_points, matchers, exit_points, matcher_copies, workers)
         answer = await self._request("scale", _target(*counts, replace, strategy))
         number: int = answer["operation"]
         operation = await self._operation(number)
@@ -203,11 +205,12 @@ class Admin:
         matchers: int | None = None,
         exit_points: int | None = None,
         matcher_copies: int | None = None,
+        workers: int | None = None,
         replace: Sequence[tuple[str, int]] = (),
         strategy: str | None = None,
     ) -> Document:
         """Return the plan that `scale` would follow with these arguments, without changing anything."""
-        counts = (connection_points, access_points, matchers, exit_points, matcher_copies)
+        counts = (connection_points, access_points, matchers, exit_points, matcher_copies, workers)
         return await self._request("plan", _target(*counts, replace, strategy))
 
     async def busiest(self, top: int = 20) -> Document:
@@ -491,6 +494,7 @@ def _target(
     matchers: int | None,
     exit_points: int | None,
     matcher_copies: int | None,
+    workers: int | None,
     replace: Sequence[tuple[str, int]],
     strategy: str | None,
 ) -> Document:
@@ -500,6 +504,7 @@ def _target(
         "matchers": matchers,
         "exit_points": exit_points,
         "matcher_copies": matcher_copies,
+        "workers": workers,
         "replace": [list(pair) for pair in replace] or None,
         "strategy": strategy,
     }

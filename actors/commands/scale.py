@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LAYERS = ("connection_points", "access_points", "matchers", "exit_points")
-COPIES = "matcher_copies"
+COPIES, WORKERS = "matcher_copies", "workers"
 
 
 def layer_of(text: str) -> str | None:
@@ -46,8 +46,9 @@ def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]
     for first, second in zip(runs[::2], runs[1::2], strict=True):
         name, count = (first[1], second[1]) if first[0] else (second[1], first[1])
         layer = COPIES if re.fullmatch(r"(matchers?[\s_-]+)?cop(y|ies)", name.lower()) else layer_of(name)
+        layer = WORKERS if name.lower() in ("worker", WORKERS) else layer
         if layer is None:
-            known = ", ".join((*LAYERS, COPIES))
+            known = ", ".join((*LAYERS, COPIES, WORKERS))
             raise click.BadParameter(f"unknown layer {name!r}; expected one of {known}", ctx, param)
         if not (count.isascii() and count.isdigit()) or not int(count):
             raise click.BadParameter(f"{layer}: {count!r} is not a whole number above 0", ctx, param)
@@ -106,10 +107,13 @@ def scale(
     `matchers` partitions the subscriptions, which helps with memory and frequent subscription changes. `matcher_copies`
     replicates the partitions and spreads publications over the copies, for throughput and failover.
 
+    `workers` sets all layers at once: each worker is one process with a slice of every layer. Use it for MQTT devices.
+
     Publishers and subscribers keep working during the change. Ctrl-C only stops waiting; use `kittiwake abort` to
     cancel the operation. Exit code 0 on completion, 1 if the operation is refused or aborted.
 
     \b
+    kittiwake scale workers=4
     kittiwake scale matchers=3
     kittiwake scale matcher_copies=2
     kittiwake scale matchers 4 exit_points 2 access_points 2
@@ -135,7 +139,7 @@ def replace(
 ) -> None:
     """Replace the slice SLOT of LAYER with a new process, which gets a new slot number.
 
-    Options and exit codes are the same as for `kittiwake scale`.
+    A worker is replaced with all its slices. Options and exit codes are the same as for `kittiwake scale`.
 
     \b
     kittiwake replace matcher 2

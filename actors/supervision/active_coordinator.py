@@ -30,7 +30,7 @@ from actors.supervision.supervisor import RaySupervisor
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
-from cluster.helpers.resources import usable_cores
+from cluster.helpers.resources import usable_cores, usable_memory
 from cluster.messages import Peer
 
 if TYPE_CHECKING:
@@ -112,6 +112,7 @@ class ActiveCoordinator:
             settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited, can_share=True
         )
         self._machine.process = {"pid": self.process.pid, "host": self.process.host, "incarnation": incarnation}
+        self._machine.resources = lambda: (usable_cores()[0], *usable_memory())
         host, port = self.process.host, 0
         if running_on:
             port = await self._succession.choose_port(host)

@@ -24,7 +24,7 @@ from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import PREFIX, call, in_own_thread, until_answered
-from cluster.messages import Died, Loads, Peer, SpawnFailed
+from cluster.messages import Died, Loads, Peer, Spawn, SpawnFailed
 
 if TYPE_CHECKING:
     from actors.runtime.shell import Shell
@@ -105,12 +105,12 @@ class RaySupervisor:
         named = (one for one in self._processes.values() if process and one.shared_name == process)
         if (home := next((one for one in named if not one.is_ending), None)) is None:
             home = self._new_process(name, node)
-            home.shared_name = process
+            home.shared_name = process or Spawn.own_process(incarnation)
         elif trouble := self._record(name, home.name):
             self._shell.post(SpawnFailed(peer, incarnation, trouble))
             return
         home.wanted.add((peer, incarnation))
-        self._run(self._begin(peer, incarnation, client_address, home))
+        self._run(self._begin(peer, incarnation, client_address, home, process))
 
     def _new_process(self, name: str, node: str) -> _Process:
         """Take a spare for the slice `name`. If there is none, or it cannot be recorded, create an actor."""
@@ -164,7 +164,7 @@ class RaySupervisor:
     def watch(self, peer: Peer, incarnation: int, process: str = "") -> None:
         """Monitor a slice that an earlier coordinator started, and report its death. `process` is `Spawn.process`."""
         home = self._process_of(peer, incarnation)
-        home.shared_name = process
+        home.shared_name = process or Spawn.own_process(incarnation)
         home.wanted.add((peer, incarnation))
         self._started(peer, incarnation, home)
 
@@ -193,12 +193,12 @@ class RaySupervisor:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _begin(self, peer: Peer, incarnation: int, client_address: str, process: _Process) -> None:
+    async def _begin(self, peer: Peer, incarnation: int, client_address: str, process: _Process, label: str) -> None:
         try:
             actor = await process.actor
             loading = self._run(self._report_loading(peer, incarnation, actor))
             try:
-                await self._start(actor, peer, incarnation, client_address, process.shared_name)
+                await self._start(actor, peer, incarnation, client_address, label)
             finally:
                 loading.cancel()
             if (peer, incarnation) in process.wanted:

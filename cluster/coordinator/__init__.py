@@ -27,7 +27,7 @@
     balancing          moves slices to a machine that was added or has come back
     budgets            checks that a move fits the limits of the connection points that take it
     rebalancing        moves clients between connection points until their load is even
-    splitting          splits a busy shared process, and merges quiet ones
+    splitting          splits a busy process or adds workers, and merges quiet processes
     drains             moves everything off a machine
     recoveries         replaces dead slices
     arrivals           handles slices that join

@@ -153,6 +153,10 @@ class Arrivals:
                 self._steps.abandon("the coordinator restarted")
             self._recoveries.replace(dead, "a slice did not rejoin after the coordinator restarted")
             return
+        for peer, record in sorted(shared.records.items()):
+            # The new supervisor knows only the processes of members, so no other one could gain or lose a slice.
+            if not undecided and not shared.in_view(peer) and (record.process or peer.layer == CONNECTION_POINT):
+                self._roster.dismiss(peer)
         # Slices outside the view also take part in an uncommitted view change, and must receive the abort.
         peers = tuple(
             peer

@@ -24,7 +24,7 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
-from cluster.coordinator.target import TargetError, sizes_in, slices_in
+from cluster.coordinator.target import TargetError, layer_counts, sizes_in, slices_in
 from cluster.messages import Peer
 
 RETRY_MS, RETRY_MS_MAX = 1_000, 30_000
@@ -113,6 +113,7 @@ class Drains:
         """Return why these slices do not fit on the other machines, or an empty string if they do."""
         sizes = self._shared.stored.drain_sizes
         count = len(peers) - (len(self._wanted()) - slices_in(sizes) if sizes else 0)  # some are replaced already
+        count -= sum(len(one) - 1 for one in self._shared.kept_workers() if one[0] in peers)
         free = sum(max(machine.free, 0) for machine in others)
         return f"{count} slices must move, and the other machines have capacity for {free}" if count > free else ""
 
@@ -133,7 +134,9 @@ class Drains:
         """Record the layer sizes of an accepted `scale` request, so that a drain does not restore earlier sizes."""
         stored = self._shared.stored
         if stored.drain_sizes:
-            stored.drain_sizes = {name: arguments.get(name, size) for name, size in stored.drain_sizes.items()}
+            stored.drain_sizes = {
+                name: layer_counts(arguments).get(name, size) for name, size in stored.drain_sizes.items()
+            }
             self._shared.persist()
 
     def aborted(self) -> None:

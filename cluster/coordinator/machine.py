@@ -55,7 +55,7 @@ from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sharing import Sharing
 from cluster.coordinator.sinks import SinkReports
-from cluster.coordinator.splitting import Splitting
+from cluster.coordinator.splitting import Resources, Splitting
 from cluster.coordinator.start_gate import StartGate
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
@@ -205,6 +205,10 @@ class Coordinator:
         """
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
+        self.policy_scales_workers = False
+        """Whether the autoscaler decides the number of workers, so that no process is split or merged."""
+        self.resources: Resources | None = None
+        """Set by the actor that hosts the coordinator. Without it, no workers are added automatically."""
 
     @property
     def state(self) -> State:
@@ -233,14 +237,15 @@ class Coordinator:
 
     @property
     def slices_wanted(self) -> int:
-        """The number of slices that the cluster has when scaling and repairs have ended."""
+        """The number of slices when scaling and repairs have ended. A worker counts as one, like its process."""
         stored = self._shared.stored
         if not stored.wanted:
             return len(self._shared.records)
         sizes = stored.drain_sizes or sizes_in(stored.target)
         if stored.repair is not None:
             sizes = sizes | {"matchers": stored.repair[0], COPIES: stored.repair[1]}
-        return slices_in(sizes)
+        workers = filter(stored.target.peers.issuperset, {*self._shared.kept_workers(), *stored.workers})
+        return slices_in(sizes) - sum(len(one) - 1 for one in workers)
 
     def start(self, nonce: str = "", now_us: int = 0) -> list[Instruction]:
         """Return the initial instructions, which start any broker processes that are not already running.
@@ -319,8 +324,9 @@ class Coordinator:
                 record.counters = counters
             case Report():
                 record.measured_before, record.measured = record.measured, message
-                if self._splitting is not None:
-                    self._splitting.reported()
+                if self._splitting is not None and not self.policy_scales_workers:
+                    resources = self.resources if self.autoscaler is None else None
+                    self._splitting.reported(resources, is_rebalancing=self._rebalancing.is_filling)
             case Installed():
                 self._arrivals.installed(peer, message)
             case Rebuilt():

@@ -35,6 +35,7 @@ class ClusterMeasures:
             slices,
             None if done is None else (done.number, done.duration_ms),
             () if view is None else view.partitions,
+            workers=tuple(shared.workers()),
         )
 
     @property
@@ -53,6 +54,7 @@ class ClusterMeasures:
             "view_epoch": observed.epoch,
             "matcher_partitions": len(observed.partitions),
             "matcher_copies": 0 if shared.view is None else len(shared.view.serving),
+            "workers": len(observed.workers),
             "transition_running": int(self.changing),
             "coordinator_sessions": len(shared.sessions),
             "conditions": len(shared.stored.conditions),

@@ -12,7 +12,7 @@ from cluster.coordinator.transition import Transition
 from cluster.messages import Log
 
 HISTORY = 100
-SPLIT, MERGE = "split", "merge"
+SPLIT, GROWTH, MERGE = "split", "growth", "merge"
 """The values of `Operation.placement`."""
 
 
@@ -59,7 +59,7 @@ class Operations:
 
     @property
     def changes_placement(self) -> bool:
-        """Whether the current operation is a split or a merge."""
+        """Whether the current operation is a split, a growth or a merge."""
         return self.present is not None and self.present.placement is not None
 
     def begin(

@@ -1,8 +1,8 @@
 """Chooses the machine for each new slice, and the number of spare processes for each machine.
 
 With `ray.placement: spread`, the copies of a matcher partition, then the slices of a layer, then all slices are spread
-as evenly as possible. Connection points are placed first. The Ray scheduler cannot do this itself: it knows nothing of
-layers, and keeps using a silent node until it has declared the node dead.
+as evenly as possible. Connection points are placed first, and a worker counts as its connection point. The Ray
+scheduler cannot do this: it knows nothing of layers, and keeps using a silent node until it has declared the node dead.
 """
 
 from __future__ import annotations
@@ -64,15 +64,19 @@ class Placement:
             return {}
         layout = {peer: node for peer, node in self._layout().items() if peer not in peers}
         partitions = self._partitions()
+        nodes = {peer: one.node for peer, one in self._shared.records.items() if one.node and peer not in peers}
         for peer in _in_placing_order(peers):
+            if neighbours := nodes.keys() & self._shared.in_process_of(peer):
+                nodes[peer] = nodes[min(neighbours)]
+                continue
             home = former.get(peer) if peer.layer == CONNECTION_POINT else None
             fits = any(one.free > 0 or one.id == home for one in usable)
             choices = usable if fits else [one for one in drained if one.free > 0] or usable or drained
             machine = min(choices, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, partitions), home))
-            layout[peer] = machine.id
+            nodes[peer] = layout[peer] = machine.id
             machine.spares = max(machine.spares - 1, 0)
             machine.free -= 1
-        return {peer: layout[peer] for peer in peers}
+        return {peer: nodes[peer] for peer in peers}
 
     def last_resort(self) -> list[Machine]:
         """Return the drained machines that may take a slice that fits nowhere else, because service is interrupted."""
@@ -103,11 +107,11 @@ class Placement:
     def _layout(self) -> Layout:
         """Return the machines of the slices that are meant to stay in the cluster."""
         shared = self._shared
-        wanted = shared.stored.wanted
+        wanted, guests = shared.stored.wanted, shared.guests()
         return {
             peer: record.node
             for peer, record in shared.records.items()
-            if record.node and (not wanted or peer.slot in wanted[peer.layer])
+            if record.node and peer not in guests and (not wanted or peer.slot in wanted[peer.layer])
         }
 
     def _partitions(self) -> dict[Peer, int]:

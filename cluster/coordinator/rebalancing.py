@@ -106,7 +106,7 @@ class Rebalancing:
         self._number = self._due_ms = self._progress_ms = 0
 
         self._measured: dict[int, LoadMeasured] = {}
-        self._reports: dict[int, Report | None] = {}
+        self._reports: dict[Peer, Report | None] = {}
         """The metric reports at the start of the measured interval."""
         self._chosen: dict[int, ClientsChosen] = {}
         self._expected: dict[int, tuple[int, int]] = {}
@@ -177,9 +177,14 @@ class Rebalancing:
         return len(shared.sessions) >= CLIENTS_MIN or max(map(self._busy, self._slots)) >= BUSY_MIN
 
     def _busy(self, slot: int) -> float:
-        record = self._shared.records[Peer(CONNECTION_POINT, slot)]
-        earlier = self._reports.get(slot) or record.measured_before
-        return 0 if record.measured is None else min((rate((earlier, record.measured), "useful_us") or 0) / 1e6, 1)
+        """Return the utilisation of a connection point's process, whose slices take turns on one thread."""
+        useful_us = 0.0
+        for peer in self._shared.in_process_of(Peer(CONNECTION_POINT, slot)):
+            if (record := self._shared.records[peer]).measured is not None:
+                useful_us += (
+                    rate((self._reports.get(peer) or record.measured_before, record.measured), "useful_us") or 0
+                )
+        return min(useful_us / 1e6, 1)
 
     def _restart(self) -> None:
         """Abandon the round. A batch in flight ends by itself."""
@@ -208,7 +213,7 @@ class Rebalancing:
             self._measure(self._await_interval)
 
     def _await_interval(self) -> None:
-        self._reports = {slot: self._shared.records[Peer(CONNECTION_POINT, slot)].measured for slot in self._slots}
+        self._reports = {peer: record.measured for peer, record in self._shared.records.items()}
         # Visiting at most 2,000 sessions a second keeps the cost of watching below 1 % of a core.
         watch_ms = max(WATCH_INTERVAL_MS, *(one.sessions // 2 for one in self._measured.values()))
         self._after(RUN_INTERVAL_MS if self._is_attentive() else watch_ms, self._measure)

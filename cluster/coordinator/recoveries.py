@@ -96,7 +96,9 @@ class Recoveries:
         """
         shared = self._shared
         view = shared.in_force
-        died = [peer.slot for peer in view.peers(MATCHER) if peer in dead]
+        # The recovery waits for a worker's new process anyway, and a repair would start the matcher outside it.
+        rebuilt = shared.guests() if shared.stored.workers_by else ()
+        died = [peer.slot for peer in view.peers(MATCHER) if peer in dead and peer not in rebuilt]
         empty = [peer.slot for peer in recovery.replaced if peer.layer == MATCHER]
         owners, slots = fail_over(view.owners, died, empty)
         if not slots:

@@ -81,8 +81,12 @@ class Roster:
             return
         if waiting := [peer for peer, record in starting.items() if not record.node]:
             self._start(waiting, {})
-        if stuck := [peer for peer, record in starting.items() if machines.is_down(record.node)]:
-            shared.out += [Stop(peer, starting[peer].incarnation) for peer in stuck]
+        down = [peer for peer, record in starting.items() if machines.is_down(record.node)]
+        # A process in which a slice has joined is replaced when that slice is found dead.
+        if stuck := [peer for peer in down if all(one in starting for one in shared.in_process_of(peer))]:
+            for peer in stuck:
+                starting[peer].is_starting = False
+                shared.out.append(Stop(peer, starting[peer].incarnation))
             self.spawn(stuck)
 
     def disconnect(self, member: Member) -> None:

@@ -13,7 +13,20 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target, without
+from cluster.coordinator.stored_state import BY_LOAD, BY_REQUEST
+from cluster.coordinator.target import (
+    COPIES,
+    PLURALS,
+    WORKERS,
+    Target,
+    TargetError,
+    by_position,
+    check_count,
+    slots_of,
+    wanted_target,
+    without,
+    worker_target,
+)
 from cluster.coordinator.waves import Waves
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, MATCHER, Log, Peer
 from cluster.view import KEY_GROUPS, View
@@ -26,7 +39,7 @@ def sizes_of(config: Config) -> dict[str, int]:
 
 
 def _names_matchers(request: dict[str, Any]) -> bool:
-    return "matchers" in request or COPIES in request
+    return "matchers" in request or COPIES in request or WORKERS in request
 
 
 def _serving_only(target: Target, view: View) -> Target:
@@ -51,7 +64,15 @@ class ScaleRequests:
 
     def scale(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Start a scaling operation, and return its number and the slots that each layer will have."""
-        return self._begin(*self._target(arguments), names_matchers=_names_matchers(arguments))
+        # The sizes that an operator has chosen are no longer changed according to the load.
+        is_chosen = WORKERS in arguments or (self._shared.stored.workers_by and arguments.keys() & {*PLURALS, COPIES})
+        workers_by = BY_REQUEST if is_chosen and self._config.processes.placement != "shared" else ""
+        return self._begin(*self._target(arguments), names_matchers=_names_matchers(arguments), workers_by=workers_by)
+
+    def follow_load(self, workers: int, placement: str, cause: str) -> None:
+        """Start an operation that changes the number of workers on the coordinator's own initiative."""
+        wanted, _ = self._target({WORKERS: workers})
+        self._begin(wanted, self._fastest_strategy(), placement, cause, names_matchers=True, workers_by=BY_LOAD)
 
     def evacuate(self, peers: Collection[Peer], sizes: Mapping[str, int]) -> None:
         """Start an operation that removes these slices, and adds as many as the layers need to have these sizes."""
@@ -63,7 +84,7 @@ class ScaleRequests:
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
         self._check_ports(wanted.slots[CONNECTION_POINT])
         self._check_leavers(wanted.slots[CONNECTION_POINT], shrinks=False)
-        return wanted
+        return self._with_workers(wanted, peers)
 
     def relocate(self, peer: Peer) -> int:
         """Start an operation that replaces a slice to move it to another machine, and return the operation's number."""
@@ -74,9 +95,11 @@ class ScaleRequests:
         """Start a split or a merge, which is like `evacuate` but takes as few view changes as possible."""
         shared = self._shared
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
+        self._begin(wanted, self._fastest_strategy(), placement, cause, names_matchers=True)
+
+    def _fastest_strategy(self) -> str:
         # A single view change with very many subscriptions would not be prepared within its time limit.
-        strategy = "all_at_once" if self._waves.subscription_bytes() <= shared.settings.wave_bytes else "waves"
-        self._begin(wanted, strategy, placement, cause, names_matchers=True)
+        return "all_at_once" if self._waves.subscription_bytes() <= self._shared.settings.wave_bytes else "waves"
 
     def _begin(
         self,
@@ -86,6 +109,7 @@ class ScaleRequests:
         cause: str | None = None,
         *,
         names_matchers: bool,
+        workers_by: str = "",
     ) -> dict[str, Any]:
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
@@ -95,6 +119,7 @@ class ScaleRequests:
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
         if shared.stored.repair is not None and names_matchers:
             shared.stored.repair = wanted.shape
+        shared.stored.workers_by = workers_by or shared.stored.workers_by
         operation = self._operations.begin(wanted, strategy, minimum, placement, cause)
         self._waves.begin()
         self._steps.advance()
@@ -174,13 +199,13 @@ class ScaleRequests:
         if not counts and not replaced:
             raise TargetError("the request names no layer; expected for example matchers=3")
         present = shared.stored.target
-        if shared.stored.repair is not None:
+        if shared.stored.repair is not None and WORKERS not in counts:
             if _names_matchers(counts):
                 counts = dict(zip(("matchers", COPIES), shared.stored.repair, strict=True)) | counts
             elif not self._operations.running:
                 # A repair that keeps failing must not block the scaling of other layers.
                 present = _serving_only(present, shared.in_force)
-        wanted = wanted_target(present, counts, replaced, self._taken_slots())
+        wanted = self._resized(present, counts, replaced)
         if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
             # Two access points could release one client's buffered subscription changes out of order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")
@@ -188,6 +213,41 @@ class ScaleRequests:
         self._check_ports(slots)
         self._check_leavers(slots, shrinks=len(slots) < len(present.slots[CONNECTION_POINT]))
         return wanted, strategy
+
+    def _resized(self, present: Target, counts: dict[str, Any], replaced: list[Any]) -> Target:
+        taken = self._taken_slots()
+        if WORKERS in counts:
+            if len(counts) > 1 or replaced:
+                raise TargetError("workers sets the size of every layer; change single layers in a second request")
+            if check_count(WORKERS, counts[WORKERS]) > 1 and self._config.processes.placement == "shared":
+                raise TargetError("each worker needs its own process, but processes.placement is shared; use auto")
+            return self._only_workers(wanted_target(present, {"connection_points": counts[WORKERS]}, [], taken))
+        wanted = wanted_target(present, counts, replaced, taken)  # also validates `replaced`
+        named = {Peer(*entry) for entry in replaced}
+        workers = [one for one in self._shared.kept_workers() if named.intersection(one)]
+        if others := sorted(wanted.peers & set().union(*workers)):
+            wanted = wanted_target(present, counts, [*replaced, *others], taken)
+        return self._with_workers(wanted, {*named, *others})
+
+    def _with_workers(self, wanted: Target, replaced: Collection[Peer]) -> Target:
+        """Return the target with a new worker for each one that is replaced, and with those that are starting."""
+        shared, peers = self._shared, wanted.peers
+        workers, known = shared.kept_workers(), shared.records.keys() | shared.stored.target.peers
+        new = by_position(without(wanted, known).slots)[: sum(one[0] in replaced for one in workers)]
+        staying = sorted(filter(peers.issuperset, {*workers, *shared.stored.workers}))
+        if new and wanted.shape[0] == 1 and peers == set().union(*staying, *new):
+            return self._only_workers(wanted)
+        return wanted._replace(workers=(*staying, *new))
+
+    def _only_workers(self, wanted: Target) -> Target:
+        """Return the target with a worker for each connection point of `wanted`."""
+        shared = self._shared
+        stopping = shared.leaving | (self._taken_slots() - shared.stored.target.peers)
+        points: dict[int, set[Peer]] = {}
+        for slot in wanted.slots[CONNECTION_POINT]:
+            peer = Peer(CONNECTION_POINT, slot)
+            points[slot] = set(shared.in_process_of(peer)) - stopping if peer in shared.records else set()
+        return worker_target(points, set(shared.records))
 
     def pinned(self) -> dict[Peer, str]:
         """Return the slices that must not leave the cluster, each with the reason."""

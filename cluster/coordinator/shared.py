@@ -8,8 +8,9 @@ from cluster.coordinator.records import SliceRecord, State
 from cluster.coordinator.recovery import Recovery
 from cluster.coordinator.sessions import SessionRegistry
 from cluster.coordinator.stored_state import Operation, StoredState, encode_operation, encode_state
+from cluster.coordinator.target import Worker
 from cluster.coordinator.transition import Transition
-from cluster.messages import Instruction, Peer, Persist
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Instruction, Peer, Persist
 from cluster.metrics.observed import Ledger
 from cluster.view import View, view_of
 
@@ -62,6 +63,24 @@ class SharedState:
         return [
             other for other, one in self.records.items() if one.process == name and (one.is_running or other == peer)
         ]
+
+    def guests(self) -> set[Peer]:
+        """Return the slices of the other layers that are in the process of a connection point."""
+        names = {one.process for peer, one in self.records.items() if peer.layer == CONNECTION_POINT} - {""}
+        return {peer for peer, one in self.records.items() if peer.layer != CONNECTION_POINT and one.process in names}
+
+    def workers(self) -> list[Worker]:
+        """Return the slices of each process that has exactly one member of each layer."""
+        processes: dict[str, Worker] = {}
+        for layer in DATA_LAYERS if self.view is not None else ():
+            for peer in self.in_force.peers(layer):
+                if name := self.records[peer].process:
+                    processes[name] = (*processes.get(name, ()), peer)
+        return [peers for peers in processes.values() if tuple(peer.layer for peer in peers) == DATA_LAYERS]
+
+    def kept_workers(self) -> list[Worker]:
+        """Return the workers that are replaced only as a whole. The shared process of a small cluster is not."""
+        return self.workers() if self.stored.workers_by else []
 
     def lost(self, record: SliceRecord) -> bool:
         """Return whether a broker process has joined but is currently unreachable."""

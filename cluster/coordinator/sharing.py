@@ -4,6 +4,7 @@
 * With `auto`, a cluster with one slice per layer starts in one process. A slice that is added later gets its own,
   unless a merge (`splitting.py`) brings it to the connection point. A connection point's process therefore always has a
   name, even while nothing else runs in it.
+* With `auto` and `separate`, the new slices of a worker start in the process of its connection point.
 * The slices of a lost process start again together, in a process with a new name.
 """
 
@@ -13,7 +14,8 @@ from cluster.config import Config
 from cluster.coordinator.operations import MERGE, Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
-from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer
+from cluster.coordinator.stored_state import BY_LOAD, BY_REQUEST
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer, Spawn
 
 
 class Sharing:
@@ -29,20 +31,25 @@ class Sharing:
         self.placement = config.processes.placement if can_share and config.starts_shared else "separate"
 
     def regroup(self) -> None:
-        """Discard the placement of a cluster that was stopped, so that its slices start like those of a new one."""
+        """Discard the placement of a cluster that was stopped, unless it has workers that the settings allow."""
         shared = self._shared
-        is_small = len(shared.in_force.members) == len(DATA_LAYERS)
+        if (self.placement, shared.stored.workers_by) in (
+            ("auto", BY_LOAD),
+            ("auto", BY_REQUEST),
+            ("separate", BY_REQUEST),
+        ):
+            return
+        shared.stored.workers_by = ""
+        is_small = len(shared.in_force.members) == len(DATA_LAYERS) and self.placement != "separate"
         for record in shared.records.values():
             record.process = "stopped" if is_small else ""
 
     def process_for(self, peer: Peer, incarnation: int) -> str:
         """Return the process for a slice's next incarnation, before that incarnation has a record."""
-        if self.placement == "separate":
-            return ""
         shared, new = self._shared, f"shared-{incarnation}"
         records = shared.records
         running = [record.process for record in records.values() if record.process and record.is_running]
-        if self.placement == "shared" or shared.state is State.GATHERING:
+        if self.placement == "shared" or (self.placement == "auto" and shared.state is State.GATHERING):
             return running[0] if running else new
         if peer in records and (former := records[peer].process):
             if former in running:
@@ -51,7 +58,13 @@ class Sharing:
                 if record.process == former:
                     record.process = new
             return new
+        if peer not in records and (worker := next((one for one in shared.stored.workers if peer in one), None)):
+            first = next((records[one] for one in worker if one in records), None)
+            if first is None:
+                return new
+            first.process = first.process or Spawn.own_process(first.incarnation)
+            return first.process
         operation = self._operations.present
         if peer not in records and operation is not None and operation.placement == MERGE:
             return records[Peer(CONNECTION_POINT, operation.wanted[CONNECTION_POINT][0])].process
-        return new if peer.layer == CONNECTION_POINT else ""
+        return new if peer.layer == CONNECTION_POINT and self.placement == "auto" else ""

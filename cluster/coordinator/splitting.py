@@ -1,10 +1,11 @@
-"""Splits a shared process that stays busy, and merges separate processes that stay quiet.
+"""Gives a cluster that stays busy more processes, by a split or by adding workers, and merges them when it stays quiet.
 
-Both are ordinary scaling operations that replace the access point, the matcher and the exit point. The connection point
-keeps its process, so no client reconnects. `sharing.py` chooses where the replacements start.
+All are ordinary scaling operations. A split replaces the access point, the matcher and the exit point. The connection
+point keeps its process, so no client reconnects. `sharing.py` chooses where the replacements start.
 
 A split adds the cost of sockets between the slices. It adds capacity only with a second core, and only if it takes
-enough work off the connection point. Otherwise another connection point is the remedy.
+enough work off the connection point. Otherwise the number of workers doubles, because a saturated process hides how much
+demand there is. It doubles again only if the workers are busy on average, which one hot client cannot cause.
 
 The cluster does not flap, because it merges only when the separate processes together use less than half of what makes
 the shared one busy, and the same load costs less in one process.
@@ -12,13 +13,16 @@ the shared one busy, and the same load costs less in one process.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping
 from itertools import takewhile
 
 from cluster.config import Config
-from cluster.coordinator.operations import MERGE, SPLIT, Operations
+from cluster.config.sections import MAX_COPIES
+from cluster.coordinator.operations import GROWTH, MERGE, SPLIT, Operations
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.stored_state import BY_LOAD, BY_REQUEST
 from cluster.coordinator.target import COPIES, PLURALS, TargetError, sizes_in
 from cluster.messages import CONNECTION_POINT, Log, Peer
 from cluster.metrics.aggregates import rate
@@ -28,8 +32,17 @@ SETBACK = 10
 compaction every few minutes would prevent a merge for ever."""
 MOVABLE_MIN = 1 / 3
 """Times `busy_cores`, the least fraction of the work that a split must move. A low `busy_cores` thus forces a split."""
+MOVABLE_BETTER = 1 / 2
+"""Likewise, the fraction from which a split gains more than a second worker."""
+CLIENTS_PER_WORKER = 4
+"""Fewer clients cannot be spread evenly."""
+MEMORY_FILL = 0.75
+"""The fraction of the usable memory up to which workers are added."""
 RETRY_FACTOR, DOUBLINGS = 12, 6
 """The pause after an aborted split or merge in units of `split_after_s`, and how often repeated aborts double it."""
+
+Resources = Callable[[], tuple[float, float, float]]
+"""Returns the usable cores, the memory limit in bytes, and the fraction of the memory that is in use."""
 
 
 class Splitting:
@@ -38,43 +51,105 @@ class Splitting:
     def __init__(self, shared: SharedState, config: Config, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
         self._settings = config.processes
+        self._moves_clients = config.rebalancing.automatic
         self._operations = operations
         self._scaling = scaling
         self._busy_ms = self._quiet_ms = self._counted_ms = 0
         self._operation = 0  # the last one whose outcome has been seen
         self._resume_ms = 0
         self._work = self._movable_work = 0.0  # of the shared process and of its guests, since it became busy
+        self._quiet_peak = 0.0  # the most cores in use since it became quiet
         self._logged: set[str] = set()
 
-    def reported(self) -> None:
-        """Count the time since the previous report of any slice, and split or merge if that is due."""
+    def reported(self, resources: Resources | None, *, is_rebalancing: bool) -> None:
+        """Count the time since the previous report of any slice, and start an operation if one is due."""
         shared, settings = self._shared, self._settings
         passed_ms = shared.now_ms - self._counted_ms if self._counted_ms else 0
+        if shared.stored.workers_by and self._counted_ms == shared.now_ms:
+            return  # with many workers, visiting all slices for each report would keep the coordinator busy
         self._counted_ms = shared.now_ms
         cores = self._cores_used() if self._may_begin() else None
         if cores is None:
             self._busy_ms = self._quiet_ms = 0
             return
-        guests, outsiders = self._guests(), self._outsiders()
-        busiest = max((cores[peer] for peer in guests), default=0.0)
+        points, quiet_cores = shared.in_force.peers(CONNECTION_POINT), settings.busy_cores / 2
         total = sum(used / len(shared.in_process_of(peer)) for peer, used in cores.items())
-        is_busy, is_quiet = busiest >= settings.busy_cores, bool(outsiders) and total < settings.busy_cores / 2
-        if not self._busy_ms:
-            self._work = self._movable_work = 0.0
-        for peer in shared.in_process_of(guests[0]) if guests else ():
-            record = shared.records[peer]
-            assert record.measured is not None, "its CPU use is known"
-            work = rate((record.measured_before, record.measured), "useful_us") or 0.0
-            self._work += work
-            self._movable_work += work * (peer in guests)
-        self._busy_ms = max(self._busy_ms + passed_ms * (1 if is_busy else -SETBACK), 0)
+        if has_workers := shared.stored.workers_by == BY_LOAD:
+            load = 0.0 if is_rebalancing else total / len(points)
+            is_quiet = total < quiet_cores * (len(points) - 1)
+        else:
+            guests, outsiders = self._guests(), self._outsiders()
+            load = max((cores[peer] for peer in guests or (points if outsiders else ())), default=0.0)
+            is_quiet = bool(outsiders) and total < quiet_cores
+            self._count_work(shared.in_process_of(guests[0]) if guests else list(cores))
+        self._quiet_peak = max(self._quiet_peak if self._quiet_ms else 0.0, total * is_quiet)
+        self._busy_ms = max(self._busy_ms + passed_ms * (1 if load >= settings.busy_cores else -SETBACK), 0)
         self._quiet_ms = max(self._quiet_ms + passed_ms * (1 if is_quiet else -SETBACK), 0)
         if self._busy_ms >= 1000 * settings.split_after_s:
             self._busy_ms = 0
-            self._split(f"the shared process has been busy for {settings.split_after_s:g} s ({busiest:.2f} cores)")
+            subject = "each worker" if has_workers else "the shared process" if guests else "the connection point"
+            cause = f"{subject} has been busy for {settings.split_after_s:g} s ({load:.2f} cores)"
+            if not (resources and self._grow(resources, cause)) and self._guests():
+                self._split(cause)
         elif self._quiet_ms >= 1000 * settings.merge_after_s:
+            self._quiet_ms = 0
             cause = f"the processes have been quiet for {settings.merge_after_s:g} s ({total:.2f} cores in total)"
-            self._scaling.move(outsiders, self._sizes(), MERGE, cause)
+            if has_workers:
+                self._shrink(int(self._quiet_peak / quiet_cores) + 1, cause)
+            else:
+                self._scaling.move(outsiders, self._sizes(), MERGE, cause)
+
+    def _count_work(self, peers: list[Peer]) -> None:
+        if not self._busy_ms:
+            self._work = self._movable_work = 0.0
+        for peer in peers:
+            record = self._shared.records[peer]
+            assert record.measured is not None, "its CPU use is known"
+            work = rate((record.measured_before, record.measured), "useful_us") or 0.0
+            self._work += work
+            self._movable_work += work * (peer.layer != CONNECTION_POINT)
+
+    def _grow(self, resources: Resources, cause: str) -> bool:
+        """Add workers if they are the remedy and fit the machine. Return whether an operation has started."""
+        shared, records = self._shared, self._shared.records.values()
+        is_split_better = self._movable_work >= MOVABLE_BETTER * self._settings.busy_cores * self._work
+        if not shared.stored.workers_by and (is_split_better or set(self._sizes().values()) != {1}):
+            return False
+        present, (cores, memory, fill) = len(shared.in_force.connection_points), resources()
+        # A new worker holds all subscriptions, so it may need as much memory as the largest process.
+        size = max(one.measured.counters.get("resident_bytes", 0) for one in records if one.measured) or 1
+        is_shared = any(one.join and one.join.shared_client_address for one in records)
+        limits = {
+            "no further core is usable": min(cores, MAX_COPIES),
+            "too little memory is free": present + (memory * (MEMORY_FILL - fill) / size if fill < MEMORY_FILL else 0),
+            "there are too few clients to spread": len(shared.sessions) / CLIENTS_PER_WORKER,
+            "growth needs shared ports and rebalancing.automatic": MAX_COPIES * (is_shared and self._moves_clients),
+        }
+        obstacle = min(limits, key=limits.__getitem__)
+        return self._resize(int(min(max(limits[obstacle], present), 2 * present)), GROWTH, cause, obstacle)
+
+    def _shrink(self, needed: int, cause: str) -> None:
+        fewest, obstacle = self._scaling.budgets.floor()
+        self._resize(max(needed, fewest), MERGE, cause, obstacle)
+
+    def _resize(self, count: int, placement: str, cause: str, obstacle: str) -> bool:
+        """Scale to `count` workers. If there are that many, complete what an abort has left, or log the obstacle."""
+        shared, view = self._shared, self._shared.in_force
+        is_complete = not shared.stored.workers_by or len(shared.workers()) == len(view.serving) == count
+        if count != len(view.connection_points) or not is_complete:
+            try:
+                self._scaling.follow_load(count, placement, cause)
+            except TargetError as error:
+                obstacle = str(error)
+            else:
+                return True
+        self._log_once(cause, f"the number of workers stays: {obstacle}")
+        return False
+
+    def _log_once(self, cause: str, obstacle: str) -> None:
+        if (kind := re.sub(r"[\d,]", "", obstacle)) not in self._logged:
+            self._logged.add(kind)
+            self._shared.out.append(Log(f"{cause}, but {obstacle}"))
 
     def before_growth(self, sizes: Mapping[str, object]) -> None:
         """Start a split instead, and raise TargetError, if the autoscaler asks to grow a cluster that can be split.
@@ -101,15 +176,18 @@ class Splitting:
         else:
             self._scaling.move(self._guests(), self._sizes(), SPLIT, cause)
             return True
-        if obstacle not in self._logged:
-            self._logged.add(obstacle)
-            shared.out.append(Log(f"{cause}, but a split would not help {obstacle}"))
+        self._log_once(cause, f"a split would not help {obstacle}")
         return False
 
     def _may_begin(self) -> bool:
-        """Return whether nothing else is changing, and the pause after an aborted split or merge is over."""
+        """Return whether nothing is changing, no workers were requested, and the pause after an abort is over."""
         shared = self._shared
         if not self._operations.is_idle:
+            return False
+        if shared.stored.workers_by and len(shared.in_force.connection_points) == 1:
+            shared.stored.workers_by = ""  # it is a small cluster again
+            shared.persist()
+        if shared.stored.workers_by == BY_REQUEST:
             return False
         if self._operation != shared.stored.operation:
             self._operation = shared.stored.operation
@@ -134,6 +212,8 @@ class Splitting:
     def _guests(self) -> list[Peer]:
         """Return the slices that a split would move."""
         shared = self._shared
+        if shared.stored.workers_by:
+            return []
         return [one for one in shared.records if one.layer != CONNECTION_POINT and len(shared.in_process_of(one)) > 1]
 
     def _outsiders(self) -> list[Peer]:
@@ -147,7 +227,7 @@ class Splitting:
     def _sizes(self) -> dict[str, int]:
         """Return the layer sizes to keep. A move that was aborted between two waves has left both sets of slices."""
         last = self._operations.history[-1] if self._operations.history else None
-        if last is None or last.placement is None or last.state != "aborted":
+        if last is None or last.placement in (None, GROWTH) or last.state != "aborted":
             return sizes_in(self._shared.stored.target)
         sizes = {name: len(last.wanted[layer]) for name, layer in PLURALS.items()}
         return sizes | {"matchers": sizes["matchers"] // last.copies, COPIES: last.copies}

@@ -54,12 +54,15 @@ class StatusDocument:
             if record.measured is not None
         }
         measures = of_slices(pairs)
-        members = []
+        members, workers = [], shared.workers()
+        numbers = {peer: worker[0].slot for worker in workers for peer in worker}
         for peer, _ in self._roster.processes():
             row = self._row(peer, shared.records[peer])
             if peer in measures and shared.records[peer].join is not None:
                 row["measures"] = measures[peer]
                 row["totals"] = totals(peer.layer, pairs[peer][1])
+            if peer in numbers:
+                row["worker"] = numbers[peer]
             members.append(row)
         view, recovery, operation = shared.view, shared.recovery, self._operations.present
         document: ClusterStatus = {
@@ -68,6 +71,7 @@ class StatusDocument:
             "state": shared.state.value if recovery is None else "recovering",
             "epoch": None if view is None else view.epoch,
             "matcher_grid": None if view is None else {"partitions": len(view.partitions), "copies": len(view.serving)},
+            "workers": len(workers),
             "lost": sum(row["state"] == "lost" for row in members),
             "sessions": len(shared.sessions),
             "durable_sessions": shared.sessions.durable,

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.coordinator.target import Slots, Target
+from cluster.coordinator.target import Slots, Target, Worker
 from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
 from cluster.view.assignment import Grid
+
+BY_REQUEST, BY_LOAD = "request", "load"
 
 
 class StoredState(msgspec.Struct, array_like=True):
@@ -74,6 +76,10 @@ class StoredState(msgspec.Struct, array_like=True):
     """The `User.identity` of each user who has defined a condition, by name."""
     processes: dict[int, str] = {}
     """The `Spawn.process` of each slice that has one, by incarnation."""
+    workers: tuple[Worker, ...] = ()
+    """`Target.workers`."""
+    workers_by: str = ""
+    """What has decided the number of workers: BY_REQUEST, BY_LOAD, or "" if the cluster does not scale by workers."""
 
     def note_output(self, path: str | None, now_us: int) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""
@@ -85,11 +91,11 @@ class StoredState(msgspec.Struct, array_like=True):
     @property
     def target(self) -> Target:
         """The slots that the cluster should have when scaling ends."""
-        return Target(self.wanted, self.grid or [self.wanted[MATCHER]])
+        return Target(self.wanted, self.grid or [self.wanted[MATCHER]], self.workers)
 
     def want(self, target: Target) -> None:
         """Set the slots that the cluster should have when scaling ends."""
-        self.wanted = target.slots
+        self.wanted, self.workers = target.slots, target.workers
         self.grid = target.grid if len(target.grid) > 1 else []
 
 
@@ -126,9 +132,9 @@ class Operation(msgspec.Struct):
     copies: int = 1
     former_copies: int = 1
     placement: str | None = None
-    """`split` or `merge` if the coordinator has started the operation to move slices between processes."""
+    """`split`, `growth` or `merge` if the coordinator has started the operation to move slices between processes."""
     cause: str | None = None
-    """Why the coordinator has started a split or merge."""
+    """Why the coordinator has started the operation."""
 
 
 def encode_state(stored: StoredState) -> bytes:

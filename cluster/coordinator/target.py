@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import insort
 from collections.abc import Collection, Mapping, Sequence
 from itertools import chain, islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -31,6 +31,10 @@ PLURALS = {
 }
 COPIES = "matcher_copies"
 """The key for the number of replicas (copies) of the matcher layer, in requests and in the configuration."""
+WORKERS = "workers"
+"""The key for the number of workers in requests. A worker is a process with one slice of each layer."""
+Worker = tuple[Peer, ...]
+"""The slices of a worker in data-flow order, so its connection point is first."""
 
 
 class TargetError(KittiwakeError):
@@ -43,6 +47,12 @@ class Target(NamedTuple):
     slots: Slots
     grid: Grid
     """The matcher slots of each replica set (copy)."""
+    workers: tuple[Worker, ...] = ()
+    """A new slice that is listed here starts in the process of its worker."""
+
+    @property
+    def peers(self) -> set[Peer]:
+        return {Peer(layer, slot) for layer, slots in self.slots.items() for slot in slots}
 
     @property
     def shape(self) -> tuple[int, int]:
@@ -75,6 +85,18 @@ def sizes_in(target: Target) -> dict[str, int]:
     return sizes
 
 
+def layer_counts(counts: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the layer sizes of a request, which may give a number of workers instead."""
+    return dict.fromkeys((*PLURALS, COPIES), counts[WORKERS]) | {"matchers": 1} if WORKERS in counts else counts
+
+
+def check_count(name: str, count: object) -> int:
+    most = MAX_COPIES if name in (COPIES, WORKERS) else MAX_SLOTS
+    if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= most:
+        raise TargetError(f"{name} is {count!r}; expected a whole number from 1 to {most}")
+    return count
+
+
 def slices_in(sizes: Mapping[str, int]) -> int:
     """Return the total number of slices for layer sizes that are keyed like the arguments of `scale`."""
     return sum(sizes[name] for name in PLURALS) + sizes["matchers"] * (sizes[COPIES] - 1)
@@ -105,11 +127,8 @@ def wanted_target(
     sizes = sizes_in(present)
     for name, count in counts.items():
         if name not in sizes:
-            raise TargetError(f"unknown layer {name!r}; expected one of {', '.join(sizes)}")
-        most = MAX_COPIES if name == COPIES else MAX_SLOTS
-        if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= most:
-            raise TargetError(f"{name} is {count!r}; expected a whole number from 1 to {most}")
-        sizes[name] = count
+            raise TargetError(f"unknown layer {name!r}; expected one of {', '.join(sizes)}, {WORKERS}")
+        sizes[name] = check_count(name, count)
     if sizes["matchers"] * sizes[COPIES] > MAX_SLOTS:
         raise TargetError(f"{sizes[COPIES]} copies of {sizes['matchers']} matchers are more than {MAX_SLOTS} processes")
     # Each layer is resized as a grid; all but the matchers have a single row.
@@ -117,7 +136,7 @@ def wanted_target(
     grids[MATCHER] = [list(present.grid[index]) if index < len(present.grid) else [] for index in range(sizes[COPIES])]
     # Slots that this request frees stay in `held`. Their processes run until the transition ends, so no new slice can
     # use them.
-    held = {*taken, *(Peer(layer, slot) for layer, slots in present.slots.items() for slot in slots)}
+    held = {*taken, *present.peers}
     for name, layer in PLURALS.items():
         for slots in grids[layer]:
             del slots[sizes[name] :]
@@ -141,9 +160,34 @@ def wanted_target(
     return Target({layer: sorted(chain(*grid)) for layer, grid in grids.items()}, [*map(sorted, grids[MATCHER])])
 
 
-def _take_free(layer: str, held: set[Peer], count: int) -> list[int]:
+def worker_target(points: Mapping[int, Collection[Peer]], held: set[Peer]) -> Target:
+    """Return the target in which each of these connection points is a worker, and nothing else runs.
+
+    Routes pair the slices by their position in the layer, so the slots must ascend together in all layers. A slice
+    that would break this order is replaced within its process.
+
+    Args:
+        points: By slot, the slices that a connection point's process has already.
+        held: The slots that are not free.
+    """
+    slots: Slots = {CONNECTION_POINT: sorted(points)}
+    for layer in DATA_LAYERS[1:]:
+        chosen = slots[layer] = []
+        for point in sorted(points):
+            first = chosen[-1] + 1 if chosen else 0
+            own = [peer.slot for peer in points[point] if peer.layer == layer and peer.slot >= first]
+            chosen += sorted(own)[:1] or _take_free(layer, held, 1, first)
+    return Target(slots, [[slot] for slot in slots[MATCHER]], by_position(slots))
+
+
+def by_position(slots: Slots) -> tuple[Worker, ...]:
+    """Combine the first slots of all layers into a worker, then the second ones, until a layer has no more."""
+    return tuple(zip(*([Peer(layer, slot) for slot in slots[layer]] for layer in DATA_LAYERS), strict=False))
+
+
+def _take_free(layer: str, held: set[Peer], count: int, first: int = 0) -> list[int]:
     """Return the `count` lowest free slots and add them to `held`. Raises TargetError if too few are free."""
-    found = list(islice((slot for slot in range(MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
+    found = list(islice((slot for slot in range(first, MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
     if len(found) < count:
         raise TargetError(
             f"all {MAX_SLOTS + 1} slots of the {layer}s are taken; retry after the leaving slices have stopped"
@@ -178,8 +222,7 @@ def next_view(
     now[:, moves[:groups]] = final[:, moves[:groups]]
     members = [*view.members, *newcomers]
     if len(moves) <= groups:
-        stay = {Peer(layer, slot) for layer, slots in wanted.slots.items() for slot in slots}
-        stay |= {Peer(CONNECTION_POINT, slot) for slot in full}
+        stay = wanted.peers | {Peer(CONNECTION_POINT, slot) for slot in full}
         members = [member for member in members if member.peer in stay]
     if now.tobytes() == view.owners and set(members) == set(view.members):
         return None

@@ -50,6 +50,8 @@ class MemberStatus(TypedDict):
     state: str
     partition: NotRequired[int | None]
     """The matcher's partition. Other slices lack this key."""
+    worker: NotRequired[int]
+    """The slot of the connection point of its worker. Other slices lack this key."""
     host: NotRequired[str]
     pid: NotRequired[int]
     shared_process: NotRequired[str | None]
@@ -100,6 +102,7 @@ class ClusterStatus(TypedDict):
     id: str
     state: str
     epoch: int | None
+    workers: int
     matcher_grid: MatcherGrid | None
     lost: int
     sessions: int

@@ -146,11 +146,15 @@ class Spawn(NamedTuple):
     node: str = ""
     """The id of the Ray node on which the process must run. Empty leaves the choice to Ray."""
     process: str = ""
-    """The name of the process that hosts the slice, or "" for a process that no other slice will share.
+    """The name of the process that hosts the slice, or "" for a new one, whose name is `own_process`.
 
     The first Spawn with a name starts the process, and later ones add slices to it. If that process has ended,
     the start fails, or begins a new process.
     """
+
+    @staticmethod
+    def own_process(incarnation: int) -> str:
+        return f"own-{incarnation}"
 
 
 class Stop(NamedTuple):

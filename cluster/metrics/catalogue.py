@@ -540,6 +540,7 @@ CLUSTER = (
     ),
     _gauge("slice_processes", COORDINATOR, "Processes that host the slices in the view."),
     _gauge("matcher_partitions", COORDINATOR, "Partitions of the subscriptions: the number of matchers in one copy."),
+    _gauge("workers", COORDINATOR, "Processes that run one slice of each layer."),
     _gauge("matcher_copies", COORDINATOR, "Complete replicas of the matcher layer, which share the publication load."),
     _gauge(
         "slices_wanted",

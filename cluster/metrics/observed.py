@@ -42,6 +42,8 @@ class Observed:
     """Whether clients are moving to even out the connection points' load, or are about to after growth."""
     floor: tuple[int, str] = (1, "")
     """The fewest connection points whose limits hold what the present ones hold, and the reason."""
+    workers: tuple[tuple[Peer, ...], ...] = ()
+    """The slices of each process that has one of every layer, with the connection point first."""
 
 
 def _histograms() -> dict[str, Histogram]:
