@@ -24,7 +24,7 @@ States during a view change:
     Retire      changes go only to the new owners                                    -> SERVING
     Abort       from PREPARED or MARKED: discard the next view                       -> SERVING
 
-If access points are added or removed, clients may be reassigned, and Commit alone changes nothing. Each connection
+If clients may be reassigned to other access points (`routing.reroutes`), Commit alone changes nothing. Each connection
 point then sends Switch on its lane, and the access point sends Switch to the matchers after the last one.
 
 Recover discards all buffered publications and unconfirmed changes. A connection point's messages are then ignored until
@@ -76,7 +76,7 @@ from cluster.messages import (
     Switch,
 )
 from cluster.view import View, view_of
-from cluster.view.routing import copy_of, exit_point_of
+from cluster.view.routing import copy_of, exit_point_from, has_one_exit_point, reroutes
 from cluster.wire.columns import starts, u32
 from cluster.wire.rounds import unpacked
 
@@ -217,7 +217,8 @@ class AccessPoint:
         self._gathered = []
         self._gathered_count = 0
         message = gathered[0] if len(gathered) == 1 else _joined(gathered)
-        if len(view.exit_points) > 1 or (len(view.serving) > 1 and not self._is_only_access_point()):
+        has_one_copy = len(view.access_points) % len(view.serving) == 0
+        if not (has_one_copy or self._is_only_access_point()) or _splits_round(view, message):
             # Each device of a packed round has its own exit point and matcher copy.
             message = Publications(unpacked(message.runs), message.lengths, message.payload)
         if len(view.serving) == 1:
@@ -226,6 +227,8 @@ class AccessPoint:
             # A connection point sends all its pending publications in one message, so spread them over the copies.
             for part in _split(message, self._batch_publications):
                 self._send_to_copy(view, self._least_loaded(view, len(part.lengths) // 4), part)
+        elif has_one_copy:
+            self._send_to_copy(view, copy_of(view, self._slot, 0), message)
         else:
             copies = [copy_of(view, self._slot, run.client) for run in message.runs]
             for index, part in _by_copy(message, copies).items():
@@ -275,7 +278,7 @@ class AccessPoint:
             sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
             self._exit_sequences[key] = sequences.pop()
             return [key[1]] * len(runs), sequences
-        exit_points = [exit_point_of(view.exit_points, run.publisher) for run in runs]
+        exit_points = [exit_point_from(view, run.publisher, run.home) for run in runs]
         sequences = []
         for run, exit_point in zip(runs, exit_points, strict=True):
             sequence = self._exit_sequences[view.epoch, exit_point]
@@ -336,7 +339,7 @@ class AccessPoint:
         self._marked = self._slot not in self._view.access_points
         self._switched = self._park = False
         self._awaited = set()
-        if self._view.access_points != view.access_points:
+        if reroutes(self._view, view, ACCESS_POINT):
             self._awaited = set(self._view.connection_points)
 
     def _begin(self, epoch: int, park: bool) -> None:
@@ -455,6 +458,13 @@ class AccessPoint:
             self._route(peer, changes)
         for peer, message in parked_publications:
             self._publications(peer, message)
+
+
+def _splits_round(view: View, message: Publications) -> bool:
+    """Return whether the readings of a packed round have different exit points."""
+    return len(view.exit_points) > 1 and any(
+        run.readings and not has_one_exit_point(view, run.home) for run in message.runs
+    )
 
 
 def _joined(messages: list[Publications]) -> Publications:

@@ -307,7 +307,12 @@ class Parts:
             clock=clock, table=table, out=out, counters=counters, gate=gate, connections=connections
         )
         self.takeovers = Takeovers(
-            clock=clock, membership=membership, table=table, out=out, publishers=self.detached_publishers
+            clock=clock,
+            membership=membership,
+            table=table,
+            out=out,
+            publishers=self.detached_publishers,
+            orphaned=self.publication_intake.outcomes.orphaned_clients,
         )
         self.login = Login(
             clock=clock,

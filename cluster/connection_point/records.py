@@ -194,6 +194,8 @@ class ClientPublications:
     awaited: int = 0
     """The last sequence whose acknowledgement must be reported without delay."""
     is_mqtt: bool = False
+    home: int | None = None
+    """See `Run.home`."""
     unreported_bytes: int = 0
     """Payload bytes that are acknowledged but not yet reported to the client."""
     granted_window: int = 0

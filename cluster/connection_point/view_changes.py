@@ -1,6 +1,6 @@
 """Applies the coordinator's changes of the cluster membership (view), and its recoveries, to a connection point.
 
-A view change affects client traffic only if it adds or removes access points. From Commit on, each client's traffic
+A view change affects client traffic only if it reassigns the access points. From Commit on, each client's traffic
 then goes to its new access point. A Switch marker on every lane to an access point lets the later layers preserve the
 order.
 
@@ -26,7 +26,7 @@ from cluster.messages import (
     Switch,
 )
 from cluster.view import View
-from cluster.view.routing import access_point_of
+from cluster.view.routing import access_point_of, reroutes
 
 
 class ViewChanges:
@@ -55,14 +55,14 @@ class ViewChanges:
         self._parts.client_departure.view_change()
 
     def commit(self, epoch: int) -> None:
-        """Switch to the prepared cluster view, and reroute client traffic if its access points differ."""
+        """Switch to the prepared cluster view, and reroute client traffic if its routes differ."""
         assert self._membership.view is not None, "a second view before a first"
         former = view = self._membership.view
         if self._membership.next is not None and self._membership.next.epoch == epoch:
             view = self._membership.next
             self._membership.view, self._membership.next = view, None
             self._parts.barrier.former = former
-        if former.access_points != view.access_points:
+        if reroutes(former, view, ACCESS_POINT):
             self._parts.forwarder.send_all()
             for slot in sorted({*former.access_points, *view.access_points}):
                 self._out.append(Send(Peer(ACCESS_POINT, slot), Switch(epoch, [])))

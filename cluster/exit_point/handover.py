@@ -1,4 +1,4 @@
-"""Moves publishers' deduplication state between exit points when exit points are added or removed.
+"""Moves publishers' deduplication state between exit points when their routes change.
 
 An exit point detects duplicates by each publisher's last released sequence. When a publisher moves, its new exit point
 needs that state before it can release the publisher's messages:
@@ -35,10 +35,10 @@ from cluster.messages import (
     Send,
 )
 from cluster.view import View
-from cluster.view.routing import exit_point_of
+from cluster.view.routing import exit_point_from, reroutes
 
-PublisherKey = tuple[str, int]
-"""A publisher's name and instance."""
+PublisherKey = tuple[str, int, int | None]
+"""A publisher's name, instance and home. An MQTT connection changes its home only with nothing in flight."""
 
 STEP_PUBLISHERS = 500
 """The number of publishers whose state is sent to other exit points per step, at about 3 microseconds each."""
@@ -135,7 +135,9 @@ Waiting = tuple[PublisherKey, Publisher, Pending]
 def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherState:
     refused = publisher.refused.tobytes()
     accepted = publisher.accepted_us, publisher.accepted, publisher.accepted_by
-    return PublisherState(*key, publisher.released, pending, publisher.covered, refused, publisher.first, *accepted)
+    return PublisherState(
+        *key[:2], publisher.released, pending, publisher.covered, refused, publisher.first, *accepted, key[2]
+    )
 
 
 class Handover:
@@ -146,7 +148,7 @@ class Handover:
         self._slot = slot
         self._after = after
         self._publishers = publishers
-        self._hands_over = view.exit_points != after.exit_points
+        self._hands_over = reroutes(view, after, EXIT_POINT)
         former = slot in view.exit_points
         self.released = not former
         """Whether this exit point has forwarded all publications from before the membership change."""
@@ -169,7 +171,7 @@ class Handover:
         return not self._unheard
 
     def _follower(self, key: PublisherKey) -> int | None:
-        follower = exit_point_of(self._after.exit_points, key[0])
+        follower = exit_point_from(self._after, key[0], key[2])
         return None if follower == self._slot else follower
 
     def begin(self, out: list[Instruction]) -> None:
@@ -259,7 +261,7 @@ class Handover:
         Acknowledging these publishers any earlier could overtake acknowledgements from their old exit point.
         """
         for state in message.states:
-            coming = self._coming.setdefault((state.publisher, state.instance), Publisher())
+            coming = self._coming.setdefault((state.publisher, state.instance, state.home), Publisher())
             if state.released >= coming.released:
                 coming.released, coming.refused, coming.first = state.released, array("Q", state.refused), state.first
                 coming.accepted_us, coming.accepted = state.accepted_us, state.accepted

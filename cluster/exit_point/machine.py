@@ -5,7 +5,7 @@ matcher in `expect` has replied. Batches visit different matcher copies and comp
 strictly by sequence number.
 
 Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
-while the originals are in flight. Both reach the same exit point, because it is chosen by publisher. Each path is
+while the originals are in flight. Both reach the same exit point (`view/routing.py`). Each path is
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
 acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`),
 unless its acknowledgements must wait for the matched output.
@@ -13,9 +13,9 @@ unless its acknowledgements must wait for the matched output.
 View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
 nothing that precedes it can still arrive:
 
-    matchers change        until the same access point's old stream has ended
-    access points change   until all old streams have ended, because publishers may have switched access points
-    exit points change     additionally, until all old exit points have handed over their state (`handover.py`)
+    matchers change                   until the same access point's old stream has ended
+    publishers change access points   until all old streams have ended
+    publishers change exit points     also until all old exit points have handed over their state (`handover.py`)
 
 Recovery: Recover discards all this state. Unacknowledged publications are retransmitted, and the connection points drop
 those they have already delivered. If the matched output shows that a publication originally had no match, it is not
@@ -24,8 +24,7 @@ delivered. Publications are appended to the matched output (`written.py`) before
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Collection
+from collections import OrderedDict, defaultdict
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -37,8 +36,10 @@ from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherK
 from cluster.exit_point.matched import matched_places
 from cluster.exit_point.rounds import MATCHED, UNMATCHED, OpenRounds
 from cluster.exit_point.settlement import Settlement, settled_before
+from cluster.exit_point.shares import Share, combined
 from cluster.exit_point.written import Written
 from cluster.messages import (
+    ACCESS_POINT,
     CONNECTION_POINT,
     COORDINATOR_PEER,
     EXIT_POINT,
@@ -88,20 +89,11 @@ from cluster.messages import (
     WritesWait,
 )
 from cluster.view import View, view_of
+from cluster.view.routing import reroutes
 from cluster.wire.rounds import are_readings, unpacked
 
 PUBLISHERS_MAX = 1_000_000
 """The limit above which idle publishers' deduplication state is evicted; about 1 KB per publisher."""
-
-
-@dataclass(slots=True)
-class Share:
-    """This exit point's part of a batch, with the results received so far from the matchers in `expect`."""
-
-    expect: Collection[int]
-    runs: list[Run]
-    count: int
-    results: dict[int, Result] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -134,6 +126,8 @@ class ExitPoint:
         self._epoch_done_sent = False
         self._streams: defaultdict[tuple[int, int], EpochStream] = defaultdict(EpochStream)  # by epoch and access point
         self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()
+        self._homes: set[int | None] = set()  # those that have occurred in the keys of `_publishers`
+        self._gathered: list[Share] = []  # complete and in order, to be released together
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
         self._since = 0
         self._settlement = Settlement(incarnation)
@@ -157,8 +151,11 @@ class ExitPoint:
                 tokens = event.message.tokens
                 self._delivered(self._rounds.confirm(tokens) if self._rounds.by_token else tokens)
             else:
+                self._release_gathered()
                 self._received(event.peer, event.message)
         elif isinstance(event, Drained):
+            if self._gathered:
+                self._release_gathered()
             if self._handover is not None and self._handover.step(self._out):
                 self._out.append(Again())
             if self._settlement.acknowledgements:
@@ -208,6 +205,7 @@ class ExitPoint:
             case PublisherStates(epoch):
                 if handover is not None and handover.epoch == epoch:
                     for key, publisher in handover.arrived(peer.slot, message).items():
+                        self._homes.add(key[2])
                         self._settle(key, publisher)
                     self._go_on()
             case EpochEnded(epoch):
@@ -280,7 +278,16 @@ class ExitPoint:
         while (head := stream.shares.get(stream.next)) is not None and len(head.results) == len(head.expect):
             del stream.shares[stream.next]
             stream.next += head.count
-            self._release(head)
+            # A view change and a cut take everything before `stream.next` as released.
+            if len(self._streams) > 1 and self._handover is None and not self._cuts.pending:
+                self._gathered.append(head)
+            else:
+                self._release(head)
+
+    def _release_gathered(self) -> None:
+        gathered, self._gathered = self._gathered, []
+        for share in combined(gathered):
+            self._release(share)
 
     def _release(self, share: Share) -> None:
         results = [share.results[slot] for slot in sorted(share.results)]
@@ -300,7 +307,7 @@ class ExitPoint:
         first = 0
         runs, share.runs = share.runs, []
         for run in runs:
-            key = (run.publisher, run.instance)
+            key = (run.publisher, run.instance, run.home)
             publisher = self._publisher(key, run)
             duplicates = 0
             # A retransmission can overlap what was released before. Each path is in order, so the duplicates are always
@@ -350,29 +357,21 @@ class ExitPoint:
         """Deliver a batch of well-formed device readings, and track the matched ones as one unit if possible."""
         if self._written is not None:
             self._out += self._written.append_round(runs, results)
-        matched, parts = merged = joined(runs, results, ())
+        matched, _ = merged = joined(runs, results, ())
         self.counters["released"] += len(runs)
         self.counters["matched"] += len(matched)
-        matched_runs = runs
         if len(matched) < len(runs):
             self.counters["unmatched"] += len(runs) - len(matched)
             self._settlement.acknowledge_readings([run for at, run in enumerate(runs) if at not in matched], UNMATCHED)
-            matched_runs = list(map(runs.__getitem__, matched))
         if not matched:
             return
         tokens = self._settlement.allocate(len(matched))
         self._deliver(deliver_messages(runs, merged, tokens))
-        if len(parts) == 1 or all(len(part.runs) == len(matched) for part in parts):
-            self._rounds.open(matched_runs, tokens, len(parts))
-            return
-        # A connection point that confirms nothing must not delay the readings that it did not receive.
-        waits = Counter(at for part in parts for at in part.runs)
-        for at, token in zip(matched, tokens, strict=True):
-            self._track_reading(runs[at], token, waits[at])
+        self._rounds.open(runs, merged, tokens)
 
     def _track_reading(self, run: Run, token: int, waits: int) -> None:
         """Track a delivered reading like any other run, until `waits` connection points have confirmed `token`."""
-        key = (run.publisher, run.instance)
+        key = (run.publisher, run.instance, run.home)
         publisher = self._publisher(key, run)
         publisher.released = max(publisher.released, run.first_sequence)
         if self._written is not None:
@@ -393,6 +392,7 @@ class ExitPoint:
             if len(self._publishers) >= PUBLISHERS_MAX:
                 self._evict_idle()
             publisher = self._publishers[key] = Publisher(first=run.first_sequence)
+            self._homes.add(run.home)
             if self._written is not None:
                 publisher.covered = self._written.covered(run)
         else:
@@ -403,7 +403,7 @@ class ExitPoint:
 
     def _discard_publishers(self, message: PublishersFinished) -> None:
         """Delete the deduplication state of finished publishers. The first exit point informs the connection points."""
-        for key in message.publishers:
+        for key in [(*one, home) for one in message.publishers for home in self._homes]:
             if key in self._publishers and not self._publishers[key].pending:
                 del self._publishers[key]
         if self._written is not None:
@@ -450,7 +450,7 @@ class ExitPoint:
         """Acknowledge the publications that the publisher's previous exit point has reported as delivered."""
         if message.epoch < self._since:
             return
-        key = (message.publisher, message.instance)
+        key = (message.publisher, message.instance, message.home)
         publisher = self._publishers.get(key)
         if publisher is None or not (publisher.pending and publisher.pending[0].former):
             assert self._handover is not None, f"{key} is settled, and was not handed over"
@@ -494,7 +494,7 @@ class ExitPoint:
                 departed = {} if self._handover is None else self._handover.departed
                 for name, instance, sequence in event.owed:
                     self._rounds.split_all()
-                    if publisher := self._publishers.get(key := (name, instance)) or departed.get(key):
+                    if publisher := self._publishers.get(key := (name, instance, None)) or departed.get(key):
                         self._written.wait_for_space(event.number, key, publisher, sequence)
                 self._end_output_waits(self._written.take_failed(event))
                 self._go_on()
@@ -558,7 +558,7 @@ class ExitPoint:
         assert self._next is not None, f"{self._peer} serves epoch {self._view.epoch}, a result is of {epoch}"
         assert self._handover is not None, "a next view without a handover"
         assert epoch == self._next.epoch, f"{self._peer} serves {self._view.epoch} and {self._next.epoch}, not {epoch}"
-        if self._view.access_points == self._next.access_points and self._view.exit_points == self._next.exit_points:
+        if not (reroutes(self._view, self._next, ACCESS_POINT) or reroutes(self._view, self._next, EXIT_POINT)):
             return self._over(self._view.epoch, access_point)
         return self._handover.released and self._handover.taken
 

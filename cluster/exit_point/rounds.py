@@ -3,7 +3,7 @@
 A single reading (`Run.is_single_reading`) needs no deduplication at the exit point: only a recovery resends it, and a
 recovery discards that state anyway. Its acknowledgement cannot overtake an earlier one, because its publisher had no
 other publication in flight. So the exit point acknowledges a round's unmatched readings at once, and the matched ones
-together when every connection point has confirmed all of them.
+with the same receivers together, when these connection points have confirmed all of them.
 
 Otherwise the round is *split*: each reading gets the state that any other publication has (`settlement.py`). That
 happens when
@@ -16,10 +16,12 @@ happens when
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 
 import msgspec
 
+from cluster.exit_point.join import Joined
 from cluster.exit_point.settlement import Settlement
 from cluster.messages import Run
 
@@ -28,7 +30,7 @@ UNMATCHED = (0, 0, 0)
 """The outcomes of a single reading, as in `Acknowledge.outcomes`."""
 
 
-class Round(msgspec.Struct, gc=False):
+class Round(msgspec.Struct, eq=False, gc=False):
     """Matched readings whose notifications were all sent to the same connection points."""
 
     runs: list[Run]
@@ -52,30 +54,51 @@ class OpenRounds:
         self.by_token: dict[int, Round] = {}
         self._by_publisher: dict[str, Round] = {}  # not by client key, because a will has a key of its own
 
-    def open(self, runs: list[Run], tokens: range, waits: int) -> None:
-        """Wait for `waits` connection points to confirm these readings."""
-        opened = Round(runs, list(tokens), waits)
-        self.by_token |= dict.fromkeys(opened.tokens, opened)
-        self._by_publisher |= {run.publisher: opened for run in runs}
+    def open(self, runs: list[Run], merged: Joined, tokens: range) -> None:
+        """Wait for the confirmation of the matched ones of these readings. `tokens` has a token for each of those."""
+        matched, parts = merged
+        if len(parts) == 1 or all(len(part.runs) == len(matched) for part in parts):
+            self._open(Round(list(map(runs.__getitem__, matched)), list(tokens), len(parts)))
+            return
+        # A connection point that confirms nothing must not delay the readings that it did not receive.
+        receivers = [0] * len(runs)
+        for bit, part in enumerate(parts):
+            for at in part.runs:
+                receivers[at] |= 1 << bit
+        rounds: defaultdict[int, Round] = defaultdict(lambda: Round([], [], 0))
+        for at, token in zip(matched, tokens, strict=True):
+            one = rounds[receivers[at]]
+            one.runs.append(runs[at])
+            one.tokens.append(token)
+        for bits, one in rounds.items():
+            one.waits = bits.bit_count()
+            self._open(one)
+
+    def _open(self, one: Round) -> None:
+        self.by_token |= dict.fromkeys(one.tokens, one)
+        self._by_publisher |= {run.publisher: one for run in one.runs}
 
     def confirm(self, tokens: list[int]) -> list[int]:
         """Record the rounds that a connection point has confirmed whole, and return the rest of its tokens."""
-        rest = []
-        at = 0
-        while at < len(tokens):
-            found = self.by_token.get(tokens[at])
-            if found is not None and tokens[at : at + len(found.tokens)] == found.tokens:
-                at += len(found.tokens)
-                found.waits -= 1
-                if not found.waits:
-                    self._close(found)
-                    self._settlement.acknowledge_readings(found.runs, MATCHED)
+        first = self.by_token.get(tokens[0]) if tokens else None
+        if first is not None and first.tokens == tokens:
+            self._confirm(first)
+            return []
+        rounds, incomplete = list(map(self.by_token.get, tokens)), set()
+        for one, count in Counter(rounds).items():
+            if one is not None and count == len(one.tokens):
+                self._confirm(one)
                 continue
-            if found is not None:
-                self._split(found)
-            rest.append(tokens[at])
-            at += 1
-        return rest
+            incomplete.add(one)
+            if one is not None:
+                self._split(one)
+        return [token for token, one in zip(tokens, rounds, strict=True) if one in incomplete] if incomplete else []
+
+    def _confirm(self, one: Round) -> None:
+        one.waits -= 1
+        if not one.waits:
+            self._close(one)
+            self._settlement.acknowledge_readings(one.runs, MATCHED)
 
     def split_for(self, runs: Iterable[Run]) -> None:
         """Split the rounds that hold an earlier reading from the publishers of `runs`."""

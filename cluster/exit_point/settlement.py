@@ -132,7 +132,7 @@ class Settlement:
             outcomes.append(outcome)
             return
         assert handover is not None, f"{key} has a follower without a handover"
-        settled = PublisherSettled(handover.epoch, *key, runs, last.client, last.last, rejected, outcome)
+        settled = PublisherSettled(handover.epoch, *key[:2], runs, last.client, last.last, rejected, outcome, key[2])
         out.append(Send(Peer(EXIT_POINT, publisher.follower), settled))
 
     def send(self, connection_points: Collection[int], epoch: int, out: list[Instruction]) -> None:

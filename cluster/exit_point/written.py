@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Collection, Sequence
 from operator import attrgetter
 
-from cluster.exit_point.handover import Publisher, Waiting
+from cluster.exit_point.handover import Publisher, PublisherKey, Waiting
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.exit_point.matched import HitColumns, hits_of, matched_places
 from cluster.messages import DISK_FULL, AppendOutput, DiscardOutputMarks, NotStored, OutputState, Result, Run, Stored
@@ -203,7 +203,7 @@ class Written:
         """Delay an acknowledgement until write `number` is on disk. If the write fails, `sequences` are rejected."""
         self._waiting.append((number, waiting, sequences))
 
-    def wait_for_space(self, number: int, key: Key, publisher: Publisher, sequence: int) -> None:
+    def wait_for_space(self, number: int, key: PublisherKey, publisher: Publisher, sequence: int) -> None:
         """Delay a publisher's acknowledgements from `sequence` on, until the owed rows of write `number` are stored."""
         if pending := next((one for one in publisher.pending if one.last >= sequence), None):
             pending.waits += 1
@@ -231,7 +231,7 @@ class Written:
         kept: deque[tuple[int, Waiting, list[int]]] = deque()
         for number, waiting, sequences in self._waiting:
             if number == event.number:
-                if not any(one[:2] == waiting[0] and one[2] == waiting[2].last for one in event.owed):
+                if not any(one[:2] == waiting[0][:2] and one[2] == waiting[2].last for one in event.owed):
                     waiting[2].rejected += [(sequence, event.reason) for sequence in sequences]
                     self.counters["output_overloaded"] += len(sequences)
                 done.append(waiting)

@@ -35,6 +35,12 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether the acknowledgement may be delayed by a tick because nobody waits for it, as with QoS 0."""
     is_single_reading: bool = False
     """Whether this run is one unretained MQTT message with QoS 0 or 1 from a client with nothing else in flight."""
+    home: int | None = None
+    """The slot of the connection point that selects the exit point, or None if the publisher's name selects it.
+
+    Only MQTT publications have a home, because SDK clients retransmit through any connection point. With a matched
+    output none has: replay needs all connections of a device in one log for each epoch (`output/past.py`).
+    """
     readings: bytes = b""
     """If not empty, this run stands for `count` readings from different publishers (`wire/rounds.py`)."""
     split: bytes = b""

@@ -166,6 +166,7 @@ class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     accepted_us: int = 0
     accepted: int = 0
     accepted_by: int = 0
+    home: int | None = None
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
@@ -190,6 +191,7 @@ class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
     upto: int
     rejected: list[tuple[int, str]]
     outcome: tuple[int, int, int] = (0, 0, 0)
+    home: int | None = None
 
 
 class EpochDone(Message, frozen=True, array_like=True, tag=56, gc=False):

@@ -288,7 +288,7 @@ class MqttPublishing:
         self._to_be_released = self._to_be_released or {}
         self._to_be_released[packet.packet_id] = False
         self._repeating = self._link.new_request(), packet.packet_id
-        again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
+        again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet), earlier.home)
         self._link.to_broker.append(PublishAgain(self._repeating[0], again))
         receipts.await_acknowledgement(packet)
 

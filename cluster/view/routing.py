@@ -1,7 +1,13 @@
 """Chooses the access point, matchers and exit point that a message passes through.
 
-A client session uses one access point, which keeps its publications and subscription changes in order. A publisher's
-name determines its exit point, which orders and deduplicates its publications whichever path they took.
+A client session uses one access point, which keeps its publications and subscription changes in order. A publisher uses
+one exit point, which orders and deduplicates its publications whichever access point they took.
+
+Each connection point uses an equal, contiguous range of the access points, so that its batches split into few parts. If
+the layers have the same size, that is the one slice at its own position. The same holds for the exit points of
+publications with a *home* (`Run.home`). The others are spread over all exit points by their publisher's name.
+
+Routes depend only on the view, so they change only in a transition (`reroutes`).
 """
 
 from __future__ import annotations
@@ -11,12 +17,26 @@ from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import blake2b
 
+from cluster.messages import slot_of
 from cluster.view.view import View
+
+
+def reroutes(view: View, after: View, layer: str) -> bool:
+    """Return whether a transition can give a client another access point, or another exit point."""
+    slots = view.slots(layer)
+    return slots != after.slots(layer) or (len(slots) > 1 and view.connection_points != after.connection_points)
+
+
+def _in_range(view: View, connection_point: int, slots: tuple[int, ...], index: int) -> int:
+    """Map an index into `slots` to a slot in the connection point's range. One that has left has all as its range."""
+    if connection_point in (all_ := view.connection_points):
+        index = (all_.index(connection_point) * len(slots) + index) // len(all_)
+    return slots[index]
 
 
 def access_point_of(view: View, client: int) -> int:
     """Return the slot of the access point that handles the client's traffic."""
-    return view.access_points[client % len(view.access_points)]
+    return _in_range(view, slot_of(client), view.access_points, client % len(view.access_points))
 
 
 def copy_of(view: View, access_point: int, client: int) -> int:
@@ -28,7 +48,7 @@ def copy_of(view: View, access_point: int, client: int) -> int:
     count = len(view.access_points)
     within = (client // count * 0x9E3779B9) & 0xFFFFFFFF
     position = bisect_left(view.access_points, access_point) % count << 32 | within
-    return view.serving[position * len(view.serving) // count >> 32]
+    return view.serving_by_slot[position * len(view.serving) // count >> 32]
 
 
 @lru_cache(maxsize=65536)
@@ -39,11 +59,25 @@ def _chosen(publisher: str, slots: tuple[int, ...]) -> int:
 
 
 def exit_point_of(exit_points: Sequence[int], publisher: str) -> int:
-    """Return the slot of the publisher's exit point.
+    """Return the slot of the exit point of a publisher without a home.
 
     Rendezvous hashing ensures that adding or removing an exit point moves only the publishers that gain or lose it.
     """
     return _chosen(publisher, tuple(exit_points))
+
+
+def exit_point_from(view: View, publisher: str, home: int | None) -> int:
+    """Return the slot of the exit point of a publisher with this home."""
+    slots = view.exit_points
+    if home is None:
+        return _chosen(publisher, slots)
+    return _in_range(view, home, slots, 0 if has_one_exit_point(view, home) else slots.index(_chosen(publisher, slots)))
+
+
+def has_one_exit_point(view: View, home: int | None) -> bool:
+    """Return whether all publishers with this home use the same exit point."""
+    count = len(view.connection_points) if home in view.connection_points else 1
+    return count % len(view.exit_points) == 0
 
 
 def unmatched_sender_of(matchers: Sequence[int], sequence: int) -> int:

@@ -159,6 +159,11 @@ class View:
                 chosen.append(index)
         return tuple(sorted(chosen))
 
+    @cached_property
+    def serving_by_slot(self) -> tuple[int, ...]:
+        """`serving` in the order of the matchers' slots, which is that of the workers. A failover reorders copies."""
+        return tuple(sorted(self.serving, key=lambda index: self.copies[index].matchers))
+
     @property
     def serving_matchers(self) -> list[list[int]]:
         """For each matcher replica set (copy) that gets publications, the slots of its matchers."""

@@ -27,6 +27,8 @@ class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, omit_default
     """Whether the cluster has acknowledged the publication. Recorded only for retained messages."""
     readings: int = 1
     """How many sequence numbers the message has taken (`split.py`)."""
+    home: int | None = None
+    """The publication's `Run.home`, which the connection point adds when it stores the record."""
 
 
 class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -41,6 +43,8 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
 
     If `valid_for_ms` is 0, the retained publication with this key is withdrawn instead.
     """
+    home: int | None = None
+    """For a retransmission, the `Run.home` of the original."""
 
 
 class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -46,6 +46,8 @@ class Sessions:
         self._flow = config.flow
         self._ping_ms = config.client_ping_ms
         self._stores = config.output.path is not None
+        self.home = None if self._stores else membership.slot
+        """The home (`Run.home`) of the MQTT connections here."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -103,6 +105,7 @@ class Sessions:
         """
         window, window_bytes = self._publication_intake.credit.begin(session)
         connection = None if session.connection is None else self._table.connections[session.connection]
+        session.publications.home = self.home if session.publications.is_mqtt else None
         is_renamed = connection is not None and connection.is_renamed
         self._out.write(
             session,

@@ -7,6 +7,8 @@ first. So CONNACK waits until the old connection is closed and its will is ackno
 2. A TakeoverBarrier follows on the same lanes. The coordinator routes it through each connection point that has a
    session of the client, and finally back to the sender. Each holds the barrier until its wills are acknowledged.
 
+If the two connections can have different routes, the old one's last publications are awaited like its will.
+
 The old connection may itself have packets that wait, if the device sent them without waiting for CONNACK, or while the
 connection moves. It is taken over only when these are handled.
 
@@ -15,7 +17,7 @@ Every wait ends after WAIT_MS, so a crashed process delays a login but cannot pr
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -42,13 +44,21 @@ class Takeovers:
     """Delays logins and takeovers until the client's older connection is finished."""
 
     def __init__(
-        self, clock: Clock, membership: Membership, table: ClientTable, out: Output, publishers: DetachedPublishers
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        publishers: DetachedPublishers,
+        orphaned: Container[str],
     ) -> None:
         self._clock = clock
         self._membership = membership
         self._table = table
         self._out = out
         self._publishers = publishers
+        self._orphaned = orphaned
+        """The ids of the clients whose closed connection has unacknowledged publications."""
         self._waiting: list[_Waiting] = []
         self._barriers: dict[int, tuple[Action, int]] = {}
         """For each connection whose barrier is in flight, oldest first: what completes its login, and since when."""
@@ -92,12 +102,13 @@ class Takeovers:
             if self._table.by_client_id.get(session.client_id) is not session:  # else a durable session was resumed
                 self._out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
 
-        self._when(partial(self._publishers.has_pending, session.client_id), report)
+        is_pending = self._is_in_flight if session.publications.is_mqtt else self._publishers.has_pending
+        self._when(partial(is_pending, session.client_id), report)
 
     def after_wills(self, connection: int, client_id: str, action: Action) -> None:
         """Call `action` once the client's older connections are closed and their wills are acknowledged."""
         view, slot = self._membership.view, self._membership.slot
-        finish = partial(self._when, partial(self._publishers.has_pending, client_id), action)
+        finish = partial(self._when, partial(self._is_in_flight, client_id), action)
         if view is None or all(one == slot for one in view.connection_points):
             finish()
         else:
@@ -110,7 +121,7 @@ class Takeovers:
         if barrier.visited[0] != slot:
             passed = Send(COORDINATOR_PEER, TakeoverBarrier(client_id, barrier.connection, [*barrier.visited, slot]))
             self._when(
-                lambda: client_id in self._closing or self._publishers.has_pending(client_id),
+                lambda: client_id in self._closing or self._is_in_flight(client_id),
                 partial(self._out.append, passed),
             )
         elif barrier.connection in self._barriers:
@@ -136,6 +147,12 @@ class Takeovers:
             self._waiting.append(_Waiting(is_blocked, action, self._clock.now_ms))
         else:
             action()
+
+    def _is_in_flight(self, client_id: str) -> bool:
+        """Return whether a new connection of the client could overtake a will or publication of an older one."""
+        view = self._membership.view
+        has_routes = view is not None and len(view.connection_points) * len(view.access_points) > 1
+        return (has_routes and client_id in self._orphaned) or self._publishers.has_pending(client_id)
 
     def _delays_login(self, session: Session) -> bool:
         durable = session.durable

@@ -31,7 +31,7 @@ from cluster.wire.frames import Bye
 DROP_REPORT_MS = 100
 """The minimum interval between drop reports to a client that is sent nothing else."""
 DIRECT_BYTES = 64 << 10
-"""The maximum payload bytes of a batch of notifications that skips its client's queue."""
+"""The maximum payload bytes that skip a client's queue in one round."""
 
 
 class NotificationWriter:
@@ -64,8 +64,8 @@ class NotificationWriter:
         self._initial_delivery = initial_delivery
         self._unreported: dict[int, Session] = {}
         """The sessions, by number, whose drop report is being delayed."""
-        self._sent_directly: set[int] = set()
-        """The connections that `send_directly` has written to in this round."""
+        self._sent_directly: dict[int | None, int] = {}
+        """The payload bytes that `send_directly` has written to each connection in this round."""
 
     def send_directly(self, session: Session, chunk: Chunk) -> bool:
         """Try to write notifications straight to the client, bypassing its queue.
@@ -73,7 +73,8 @@ class NotificationWriter:
         Returns False if they must be queued instead. Only an MQTT client with an idle in-memory queue qualifies.
         """
         number, outbox = session.connection, session.outbox
-        if number is None or number in self._sent_directly or chunk.facts or len(chunk.payload) > DIRECT_BYTES:
+        size = self._sent_directly.get(number, 0) + len(chunk.payload)
+        if number is None or chunk.facts or size > DIRECT_BYTES:
             return False
         connection = self._table.connections[number]
         if (
@@ -87,7 +88,7 @@ class NotificationWriter:
         ):
             return False
         count = len(chunk.run) >> 2
-        self._sent_directly.add(number)
+        self._sent_directly[number] = size
         self._counters["notifications"] += count
         self._counters["mqtt_messages"] += count
         self._recent.sent(session.key, outbox.flight.sent, [chunk])

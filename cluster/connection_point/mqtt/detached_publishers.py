@@ -78,7 +78,13 @@ class DetachedPublishers:
         """Publish on behalf of a client, and call `done` when the publication is acknowledged."""
         valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
         frame = _frame(publication.sequence, [payload], valid_ms, [key] if valid_ms else [])
-        self._publish(client_id, publication.instance, frame, done, session_key, permission, "" if valid_ms else key)
+        # A will follows the connection's publications, and a retransmission goes to the exit point of its original.
+        home = self._sessions.home
+        if home is not None and publication.home is not None:
+            home = publication.home
+        self._publish(
+            client_id, publication.instance, frame, done, session_key, permission, "" if valid_ms else key, home
+        )
 
     def report_clients(self, instance: int, first: int, events: list[bytes], done: Callable[[], None]) -> None:
         """Publish a batch of client events, and call `done` when it is acknowledged."""
@@ -107,6 +113,7 @@ class DetachedPublishers:
         routing_key: int | None = None,
         permission: Permission = EVERYTHING_ALLOWED,
         deleted_key: str = "",
+        home: int | None = None,
     ) -> None:
         if routing_key is None:
             routing_key = client_key(self._membership.slot, 0)
@@ -121,7 +128,7 @@ class DetachedPublishers:
             Peer(ACCESS_POINT, access_point_of(self._membership.view, routing_key)),
             self._sessions.outbox(1),
             permission=permission,
-            publications=ClientPublications(key, is_mqtt=True, granted_window=len(frame.lengths) // 4),
+            publications=ClientPublications(key, is_mqtt=True, home=home, granted_window=len(frame.lengths) // 4),
         )
         self._intake.begin(number, session)
         self.begin_pending(client_id)

@@ -14,6 +14,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
@@ -115,7 +117,9 @@ class MqttSessions:
             state.guest = None if frame.will is None else connection.guest
             return
         _update(state.sent, frame.sent)
-        _update(state.received, frame.received)
+        if frame.received:
+            home = session.publications.home
+            _update(state.received, {key: one and replace(one, home=home) for key, one in frame.received.items()})
         if frame.received and any(one is not None and not one.is_acknowledged for one in frame.received.values()):
             connection.publishes_after = self._journal.present
         if frame.request:

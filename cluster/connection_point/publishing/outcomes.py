@@ -11,9 +11,11 @@ A publication may be acknowledged again after a recovery. Only its first outcome
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import MutableMapping
 
 from cluster.connection_point.records import Session
+from cluster.connection_point.state.counters import decrement
 
 OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome_repeated")
 
@@ -23,8 +25,10 @@ class OutcomeCounters:
 
     def __init__(self, counters: MutableMapping[str, int]) -> None:
         self._counters = counters
-        self._orphans: dict[int, tuple[int, int]] = {}
-        """The last acknowledged and last sent sequence of each disconnected publisher with publications in flight."""
+        self._orphans: dict[int, tuple[int, int, str]] = {}
+        """(last acknowledged, last sent, client id) of each disconnected publisher with publications in flight."""
+        self.orphaned_clients: Counter[str] = Counter()
+        """The number of these publishers, by client id."""
         counters.update(dict.fromkeys((*OUTCOMES, "abandoned"), 0))
 
     @property
@@ -57,7 +61,8 @@ class OutcomeCounters:
         if recovering:
             self._counters["abandoned"] += left
         elif left:
-            self._orphans[publications.key] = (publications.acknowledged, last)
+            self._orphans[publications.key] = (publications.acknowledged, last, session.client_id)
+            self.orphaned_clients[session.client_id] += 1
 
     def is_orphaned(self, publisher: int | None) -> bool:
         """Return whether a publisher has disconnected and still has publications in flight."""
@@ -65,16 +70,18 @@ class OutcomeCounters:
 
     def record_orphaned(self, publisher: int, upto: int, outcome: tuple[int, int, int]) -> None:
         """Count an acknowledgement for a publisher that has disconnected."""
-        acknowledged, last = self._orphans.get(publisher, (upto, upto))
+        acknowledged, last, client_id = self._orphans.get(publisher, (upto, upto, ""))
         if upto <= acknowledged:
             return
         self.record(upto - acknowledged, outcome)
         if upto < last:
-            self._orphans[publisher] = (upto, last)
+            self._orphans[publisher] = (upto, last, client_id)
         else:
             del self._orphans[publisher]
+            decrement(self.orphaned_clients, client_id)
 
     def abandon_orphans(self) -> None:
         """Count the in-flight publications of disconnected publishers as abandoned when a recovery starts."""
-        self._counters["abandoned"] += sum(last - acknowledged for acknowledged, last in self._orphans.values())
+        self._counters["abandoned"] += sum(last - acknowledged for acknowledged, last, _ in self._orphans.values())
         self._orphans.clear()
+        self.orphaned_clients.clear()

@@ -204,6 +204,7 @@ class PublicationIntake:
             settled if settled > oldest else oldest,
             can_wait,
             is_single_reading,
+            publications.home,
         )
         self._recent.accepted.append(run)
         # A refused publication is replaced by a placeholder instead of being removed. The sequence thus has no gap, and
@@ -262,7 +263,20 @@ class PublicationIntake:
         can_wait = not qos and own.unreported_bytes + size < own.granted_window_bytes and sequence < own.credit_upto
         connection.heard_ms, now_us = self._clock.now_ms, self._clock.time_us
         settled = max(own.settled, sequence - self._flow.publish_window)
-        run = Run(session.client_id, session.instance, own.key, sequence, 1, now_us, False, 0, settled, can_wait, True)
+        run = Run(
+            session.client_id,
+            session.instance,
+            own.key,
+            sequence,
+            1,
+            now_us,
+            False,
+            0,
+            settled,
+            can_wait,
+            True,
+            own.home,
+        )
         lengths = _pack_length(size)
         if session.permission.must_check(payload):
             lengths, payload = self._authorized(session, sequence, lengths, payload)

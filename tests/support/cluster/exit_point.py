@@ -93,6 +93,7 @@ class Bench:
 
     def handed(self) -> list[tuple[int, int, str, int, tuple[int, ...], bytes]]:
         """Return (connection point, session, publisher, sequence, numbers, payload) of all notifications so far."""
+        self.feed(Drained())
         out = []
         kept = []
         for peer, message in self.sent:

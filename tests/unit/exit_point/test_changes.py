@@ -97,6 +97,7 @@ def test_retire_leaves_nothing_of_the_former_epoch() -> None:
     assert bench.tell(COORDINATOR_PEER, Commit(2)) == [ENDED]
     assert bench.tell(Peer(MATCHER, 1), StreamEnd(1, 0, 2)) == [], "long ago"
     bench.join(2, 0, 2, run("a", 3))
+    bench.drain()
     assert bench.delivered == [("a", 1), ("a", 2), ("a", 3)]
 
 

@@ -98,6 +98,20 @@ def test_access_points_do_not_wait_for_each_other() -> None:
     assert [row[2] for row in bench.handed()] == ["b"]
 
 
+def test_the_batches_of_several_access_points_leave_in_one_message() -> None:
+    bench, client = Bench(), client_key(0, 1)
+    bench.join(result([run("first")]))
+    bench.acknowledged()
+    bench.join(result([run("a", count=2)], {1: {client: [0]}}, access_point=1))
+    bench.join(
+        result([run("b", 7, 2, client=OTHER_SESSION)], {0: {client: [3]}}, access_point=2, rejected=[(1, "bad")])
+    )
+    assert (bench.acknowledged(), len(bench.sent)) == ([], 1)
+    bench.delivered(*(token for _, token in bench.tokens()))
+    assert [row[2:] for row in bench.handed()] == [("a", 2, (0,), b"b"), ("b", 7, (3,), b"a")]
+    assert bench.acknowledged() == [(PUBLISHER, 2, []), (OTHER_SESSION, 8, [(8, "bad")])]
+
+
 def test_a_second_copy_is_acknowledged_and_not_delivered() -> None:
     bench = Bench()
     found = {0: {client_key(0, 1): [0]}, 1: {client_key(0, 1): [0]}}

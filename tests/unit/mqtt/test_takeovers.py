@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.messages import COORDINATOR_PEER, Send, TakeoverBarrier
+from cluster.messages import COORDINATOR_PEER, Publications, Received, Send, TakeoverBarrier
 from cluster.mqtt.packets import PublishPacket, Will
 from tests.support.mqtt.site import PERSISTENT, Firmware, Site
 from tests.support.mqtt.steps import send_and_sleep
@@ -52,6 +52,25 @@ def test_a_takeover_does_not_lose_what_the_old_connection_sent_before_connack(se
             send_and_sleep(site, site.login("sensor", **session), slot, PublishPacket("t", b"%d" % n))
         site.wait(3)
         assert sorted(reader.messages()) == [("t", str(n)) for n in range(len(slots))]
+
+
+@SESSIONS
+def test_a_login_elsewhere_waits_for_the_last_publication_of_the_old_connection(session):
+    site = Site()
+    reader, old = site.device("reader", "t"), site.device("sensor", **session)
+    delayed = []
+
+    def delay(peer, instructions):
+        late = [one for one in instructions if peer.slot == 0 and type(getattr(one, "message", 0)) is Publications]
+        delayed.extend((one.peer, Received(peer, one.message)) for one in late)
+        return [one for one in instructions if one not in late]
+
+    site.assembly.instruct = delay
+    old.say(PublishPacket("t", b"1"))
+    Firmware(site, site.login("sensor"), 1).say(PublishPacket("t", b"2"))
+    site.assembly.feed(*delayed.pop())
+    site.wait(1)
+    assert reader.messages() == [("t", "1"), ("t", "2")]
 
 
 def test_a_lost_barrier_only_delays_the_login():

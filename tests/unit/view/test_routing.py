@@ -10,7 +10,14 @@ import pytest
 
 from cluster.messages import ACCESS_POINT, DATA_LAYERS, Member, client_key
 from cluster.view import first_view
-from cluster.view.routing import access_point_of, copy_of, exit_point_of, unmatched_sender_of
+from cluster.view.routing import (
+    access_point_of,
+    copy_of,
+    exit_point_from,
+    exit_point_of,
+    has_one_exit_point,
+    unmatched_sender_of,
+)
 from tests.support.cluster.views import grid_view
 
 
@@ -70,3 +77,23 @@ def test_clients_are_spread_evenly_over_the_copies(access_points: int, copies: i
     counts = Counter(copy_of(made, access_point_of(made, client), client) for client in range(7 << 32, (7 << 32) + 240))
     assert len(counts) == copies
     assert max(counts.values()) <= 1.1 * 240 / copies
+
+
+def test_with_equal_layers_a_connection_point_uses_the_slices_at_its_position():
+    made = grid_view([[8], [2], [5]], connection_points=(0, 3, 4), access_points=(1, 2, 6), exit_points=(0, 7, 9))
+    for home, route in {0: (1, [2], 0), 3: (2, [5], 7), 4: (6, [8], 9)}.items():
+        for client in range(home << 32, (home << 32) + 20):
+            slot = access_point_of(made, client)
+            copy = made.copies[copy_of(made, slot, client)]
+            assert (slot, copy.matchers, exit_point_from(made, str(client), home)) == route
+
+
+@pytest.mark.parametrize(("homes", "count"), [(1, 3), (2, 3), (3, 2), (4, 2), (2, 4)])
+def test_every_slice_gets_an_equal_share_of_equal_connection_points(homes, count):
+    made = grid_view([[0]], connection_points=range(homes), access_points=range(count), exit_points=range(count))
+    clients = [(home, number) for home in range(homes) for number in range(600)]
+    access_points = Counter(access_point_of(made, client_key(*one)) for one in clients)
+    assert list(access_points.values()) == [len(clients) // count] * count
+    routes = [(home, exit_point_from(made, str(number), home)) for home, number in clients]
+    assert max(Counter(slot for _, slot in routes).values()) < 1.2 * len(clients) / count
+    assert has_one_exit_point(made, 0) == (len(set(routes)) == homes)

@@ -1,0 +1,73 @@
+"""Combines the small parts of batches that several access points have sent to one exit point.
+
+Each release sends a message to every connection point with a match. With n slices in each layer, releasing the parts
+one by one would turn a round of readings into n * n messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import accumulate
+
+from msgspec.structs import replace
+
+from cluster.exit_point.shared_groups import members_of
+from cluster.messages import GroupMember, Result, Run
+from cluster.wire.columns import u32
+
+COMBINED_BYTES = 256 << 10
+"""The most payloads and matches in a combined share. A larger one would save little, and delay its first part."""
+
+
+@dataclass(slots=True)
+class Share:
+    """An exit point's part of a batch, with the results received so far from the matchers in `expect`."""
+
+    expect: Collection[int]
+    runs: list[Run]
+    count: int
+    results: dict[int, Result] = field(default_factory=dict)
+
+
+def combined(shares: list[Share]) -> Iterator[Share]:
+    """Yield complete shares of one epoch in the same order, with adjacent ones concatenated."""
+    group: list[Share] = []
+    members: dict[int, GroupMember] = {}
+    total = 0
+    for share in shares:
+        size = sum([len(one.payload) + len(one.numbers) for one in share.results.values()])
+        own = members_of(share.results.values())
+        has_changed = any(members.get(number, member) != member for number, member in own.items())
+        if group and (has_changed or total + size > COMBINED_BYTES or len(share.expect) != len(group[0].expect)):
+            yield _concatenated(group)
+            group, total, members = [], 0, {}
+        members |= own
+        group.append(share)
+        total += size
+    if group:
+        yield _concatenated(group)
+
+
+def _concatenated(shares: list[Share]) -> Share:
+    if len(shares) == 1:
+        return shares[0]
+    *firsts, count = accumulate([share.count for share in shares], initial=0)
+    runs = [run for share in shares for run in share.runs]
+    by_partition = zip(*[[share.results[slot] for slot in sorted(share.results)] for share in shares], strict=True)
+    results = dict(enumerate(_result(some, firsts, runs) for some in by_partition))
+    return Share(results.keys(), runs, count, results)
+
+
+def _result(results: Sequence[Result], firsts: list[int], runs: list[Run]) -> Result:
+    """Concatenate results. `firsts` holds the new position of each one's first publication."""
+    shifted = list(zip(results, firsts, strict=True))
+    columns = ("notifications", "clients", "matches", "numbers", "lengths", "payload")
+    return replace(
+        results[0],
+        runs=runs,
+        members=members_of(results) or None,
+        rejected=[(first + at, reason) for one, first in shifted for at, reason in one.rejected],
+        matched=b"".join([(u32(one.matched) + first).tobytes() for one, first in shifted]),
+        **{name: b"".join([getattr(one, name) for one in results]) for name in columns},
+    )
