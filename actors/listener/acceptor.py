@@ -1,7 +1,7 @@
 """Accepts client connections. The port is bound first, so that its number is known, and opened later.
 
-Each event loop iteration accepts a few connections, whereas asyncio's server accepts all pending ones. A connection
-storm therefore waits in the kernel's backlog and does not delay the connected clients.
+Each event loop iteration accepts a limited number of connections, whereas asyncio's server accepts all pending ones. A
+connection storm therefore does not stall the connected clients.
 """
 
 from __future__ import annotations
@@ -12,14 +12,19 @@ import errno
 import logging
 import socket
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from typing import Any
 
 from cluster.config import ALL_INTERFACES
 
-BACKLOG = 1024
+BACKLOG = 4096
+ACCEPTS_MAX = 512
+"""The most connections accepted per iteration, which takes about 20 ms."""
 PER_TURN = 8
-"""Connections accepted per iteration. With one, each login needs its own disk sync, and a busy broker admits few."""
-REST_S = 1.0
+"""Connections admitted per iteration. With one, each login needs its own disk sync, and a busy broker admits few."""
+REST_S, PAUSE_S = 1.0, 0.01
+FLOOD_S = 0.05
+"""Pauses that add up to this indicate a flood of failing connections."""
 SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 SHORTAGE_S = 1.0
 """Delay before accepting again after running out of file descriptors or memory."""
@@ -84,9 +89,11 @@ class Acceptor:
         self._connect = connect or (lambda accepted: self._loop.connect_accepted_socket(make, accepted))
         self._sockets: list[socket.socket] = []
         self.is_open = False
-        self._rests_until = 0.0
+        self.capacity: Callable[[], int] = lambda: PER_TURN
+        """Returns how many connections may be accepted now."""
+        self.rests_until = self._flooded_until = 0.0
         self._waiting: asyncio.TimerHandle | None = None
-        self._connecting: set[asyncio.Task[object]] = set()
+        self.connecting: set[asyncio.Task[object]] = set()
 
     async def bind(self, host: str, port: int, *, listen: bool = False) -> tuple[str, int]:
         """Bind the port (0 for any free port) on all addresses of the host, and return the first address.
@@ -120,9 +127,18 @@ class Acceptor:
     def rest(self, seconds: float) -> None:
         """Pause accepting connections for `seconds`. Repeated pauses add up, to at most REST_S from now."""
         now = self._loop.time()
-        self._rests_until = min(max(self._rests_until, now) + seconds, now + REST_S)
+        self.rests_until = min(max(self.rests_until, now) + seconds, now + REST_S)
+        if self.rests_until > now + FLOOD_S:
+            self._flooded_until = self.rests_until + REST_S
+        self._pause_until(self.rests_until)
+
+    @property
+    def is_flooded(self) -> bool:
+        return self._loop.time() < self._flooded_until
+
+    def _pause_until(self, when: float) -> None:
         self._unwatch()
-        self._waiting = self._loop.call_at(self._rests_until, self._watch)
+        self._waiting = self._loop.call_at(when, self._watch)
 
     def close(self) -> None:
         self._stop_listening()
@@ -148,7 +164,9 @@ class Acceptor:
             self._loop.remove_reader(listener)
 
     def _accept_some(self, listener: socket.socket) -> None:
-        for _ in range(PER_TURN):
+        if (capacity := self.capacity()) <= 0:
+            self._pause_until(self._loop.time() + PAUSE_S)
+        for _ in range(min(capacity, ACCEPTS_MAX)):
             if not self._accept(listener):
                 return
 
@@ -165,11 +183,14 @@ class Acceptor:
             self.rest(SHORTAGE_S)
             return False
         accepted.setblocking(False)
-        task = self._loop.create_task(self._serve(accepted))
-        self._connecting.add(task)
-        task.add_done_callback(self._connecting.discard)
+        self.start(partial(self._connect, accepted))
         return True
 
-    async def _serve(self, accepted: socket.socket) -> None:
+    def start(self, connect: Callable[[], Awaitable[object]]) -> None:
+        """Run a step of setting up a connection in the background."""
+        self.connecting.add(task := self._loop.create_task(self._serve(connect)))
+        task.add_done_callback(self.connecting.discard)
+
+    async def _serve(self, connect: Callable[[], Awaitable[object]]) -> None:
         with contextlib.suppress(OSError):  # the client has already disconnected
-            await self._connect(accepted)
+            await connect()

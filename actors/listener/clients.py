@@ -13,13 +13,13 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 
 from actors.listener.acceptor import Acceptor
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.client_socket import READ_BYTES, ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.handshakes import Handshakes
+from actors.listener.lobby import Lobby, Queued, batch_size
 from actors.listener.moving_sockets import MovingSockets
 from actors.listener.mqtt_socket import MqttSocket, WebRules
 from actors.listener.proxies import Proxies
@@ -74,6 +74,11 @@ class Clients:
         self._loop = asyncio.get_running_loop()
         self.acceptor: Acceptor | None = None
         self._acceptors: list[Acceptor] = []
+        self._lobbies: list[Lobby] = []
+        self.descriptors_max = 0
+        """The lobbies are filled only while all client sockets together are fewer."""
+        self.waiting_fill: Callable[[], float] = lambda: 0.0
+        """Returns the used fraction of `client_limits.waiting_clients`. Set it before binding a port."""
         self._handshakes: Handshakes | None = None
         """The TLS handshakes of the client port and the main MQTT port, which share a certificate."""
         self._all_handshakes: list[Handshakes] = []
@@ -159,20 +164,38 @@ class Clients:
     ) -> Acceptor:
         siblings = None if is_own else self._siblings
         self._ports[port := make().port] = make, handshakes
-        attach = partial(self._accepted, port, is_pinned=siblings is None)
-        acceptor = Acceptor(make, connect=attach) if siblings is None else SharedAcceptor(attach, siblings, name)
+
+        async def enter(accepted: socket.socket) -> None:
+            header = None
+            try:
+                header = await self._proxies.header_of(accepted)
+            finally:
+                if header is None or not self._acceptors:
+                    accepted.close()
+                else:
+                    lobby.add(accepted, PassedSocket(port, header, is_pinned=siblings is None))
+
+        acceptor = Acceptor(make, connect=enter) if siblings is None else SharedAcceptor(enter, siblings, name)
+        lobby = Lobby(acceptor, handshakes, self._admit, self._drop, self.waiting_fill, self._free_descriptors)
         self._acceptors.append(acceptor)
+        self._lobbies.append(lobby)
         return acceptor
 
-    async def _accepted(self, port: tuple[str, str], accepted: socket.socket, *, is_pinned: bool) -> None:
-        """Read the PROXY header of an accepted connection, if it has one, and hand the socket to the event loop."""
+    def _free_descriptors(self) -> int:
+        holders: list[Lobby | Handshakes] = [*self._lobbies, *self._all_handshakes]
+        return self.descriptors_max - len(self.sockets) - sum(one.descriptors for one in holders)
+
+    def _drop(self, queued: Queued, reason: str) -> None:
+        address = queued.passed.proxied.source
+        with queued.accepted, contextlib.suppress(OSError):  # a connection that was reset has no address
+            address = address or queued.accepted.getpeername()[0]
+        self._dispatch(HandshakeFailed(address, reason, was_queued=True))
+
+    async def _admit(self, accepted: socket.socket, passed: PassedSocket) -> None:
+        """Hand a socket from a lobby to the event loop, or to another connection point."""
         with contextlib.ExitStack() as cleanup:
             cleanup.enter_context(accepted)
-            header = await self._proxies.header_of(accepted)
-            if header is None or not self._acceptors:
-                return
-            passed = PassedSocket(port, header, is_pinned)
-            if self.moving is not None and await self.moving.diverts(accepted, passed):
+            if not self._acceptors or (self.moving is not None and await self.moving.diverts(accepted, passed)):
                 return
             cleanup.pop_all()
         await self._attach(accepted, passed)
@@ -218,6 +241,7 @@ class Clients:
             self.moving.close()
         while self._acceptors:
             self._acceptors.pop().close()
+            self._lobbies.pop().close()
         for handshakes in self._all_handshakes:
             handshakes.close()
         self.gathering.close()
@@ -321,7 +345,7 @@ class Clients:
         self._closed.append(client)
 
     def _report_closed(self) -> None:
-        for _ in range(min(CLOSED_A_TURN, len(self._closed))):
+        for _ in range(min(batch_size(len(self._closed), CLOSED_A_TURN), len(self._closed))):
             self._dispatch(ClientClosed(self._closed.popleft().number))
         self._is_reporting_closed = bool(self._closed)
         if self._closed:

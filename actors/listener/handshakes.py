@@ -30,6 +30,8 @@ MQTT_HELLO_S = 60.0
 """The timeout for the first handshake message of an MQTT client, whose modem may be slow to send it."""
 MAX_PENDING = 4096
 """Maximum pending handshakes. Beyond it the oldest is aborted, since it is the closest to timing out."""
+QUEUED_MAX = 256
+"""With this many steps queued for the thread, new connections wait in the lobby."""
 REFRESH_S = 60.0
 """How often the certificate files are checked while no client connects, so that the expiry metric stays current."""
 READ_BYTES = 64 << 10
@@ -67,6 +69,14 @@ class Handshakes:
         self._thread = threading.Thread(target=self._work, name="handshakes", daemon=True)
         self._thread.start()
         self._refreshing = self._loop.call_later(REFRESH_S, self._refresh)
+
+    @property
+    def descriptors(self) -> int:
+        return len(self._pending)
+
+    @property
+    def is_behind(self) -> bool:
+        return len(self._waiting) >= QUEUED_MAX
 
     def _refresh(self) -> None:
         self.files.refresh()

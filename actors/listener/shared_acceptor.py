@@ -14,7 +14,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from actors.listener.acceptor import BACKLOG, Acceptor, addresses_of, bound_socket, naming_port
+from actors.listener.acceptor import ACCEPTS_MAX, BACKLOG, Acceptor, addresses_of, bound_socket, naming_port
 from actors.listener.siblings import Siblings, port_lock
 
 
@@ -77,7 +77,7 @@ class SharedAcceptor(Acceptor):
     def suspend(self) -> None:
         """Stop listening but keep the port. Queued connections are accepted first, or the kernel would reset them."""
         for listener in self._sockets:
-            for _ in range(BACKLOG):
+            for _ in range(min(max(self.capacity(), ACCEPTS_MAX), BACKLOG)):
                 if not self._accept(listener):
                     break
         self._stop_listening()

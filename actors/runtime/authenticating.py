@@ -1,6 +1,6 @@
 """Runs the slow login checks of a connection point.
 
-Passwords are hashed on a dedicated thread. An external user directory is queried over HTTP; see
+Passwords are hashed on dedicated threads. An external user directory is queried over HTTP; see
 `cluster/users/directory.py` for the protocol.
 """
 
@@ -20,12 +20,16 @@ from typing import Any
 
 import msgspec
 
+from actors.background import give_way
+from cluster.helpers.resources import usable_cores, usable_memory
 from cluster.messages import Authenticated
 from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, read_answer
 from cluster.users.gate import DirectoryCheck, LoginRequest
 
 NICENESS = 5
-"""Niceness of the hashing thread, so that connected clients take priority over logins."""
+"""Niceness of the hashing threads, so that connected clients take priority over logins."""
+MEMORY_PER_THREAD = 512 << 20
+"""A hash takes 32 MB, so hashing uses at most a sixteenth of the memory."""
 DIRECTORY_S = 2.0
 
 log = logging.getLogger("kittiwake")
@@ -34,14 +38,15 @@ log = logging.getLogger("kittiwake")
 class Authenticator:
     """Checks client logins in the background, and reports each result to the state machine as an Authenticated event.
 
-    Passwords are checked one at a time. Directory requests run concurrently.
+    Up to `threads` passwords are checked at a time. Directory requests run concurrently.
     """
 
     def __init__(self, emit: Callable[[Authenticated], None]) -> None:
-        """`emit` receives each result, and is called from both the hashing thread and the event loop."""
+        """`emit` receives each result, and is called from both the hashing threads and the event loop."""
         self._emit = emit
         self._loop = asyncio.get_running_loop()
-        self._hashing = ThreadPoolExecutor(1, "authenticating", initializer=_lower_priority)
+        self.threads = max(1, int(min(usable_cores()[0], usable_memory()[0] / MEMORY_PER_THREAD)))
+        self._hashing = ThreadPoolExecutor(self.threads, "authenticating", initializer=_lower_priority)
         self._requests: set[asyncio.Task[None]] = set()
 
     def check(self, connection: int, check: Any) -> None:
@@ -78,6 +83,7 @@ class Authenticator:
 def _lower_priority() -> None:
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
+    give_way()
 
 
 async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:

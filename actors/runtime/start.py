@@ -8,6 +8,7 @@ The code of each layer is imported when a slice of that layer starts, so that th
 from __future__ import annotations
 
 import asyncio
+import hmac
 import os
 import threading
 import time
@@ -250,6 +251,11 @@ async def start_role(
     try:
         lane_port = await shell.listen(host, settings=config.lanes)
         if point is not None:
+            # Twice the limit, because a fleet may return before its old connections have timed out.
+            shell.clients.descriptors_max = min(
+                point.parts.connections.possible or 0, 2 * config.client_limits.connections
+            )
+            shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)
             if shell.clients.is_shared:
                 point.parts.login.is_shared = True
@@ -262,10 +268,11 @@ async def start_role(
             exporter = Exporter(config.metrics, lambda: _series(role, shell, config), host=host)
             shell.companions.append(exporter)
             metrics_address = exporter.address
-        if serves_clients:
+        if point is not None:
             from actors.runtime.authenticating import Authenticator
 
-            shell.login_checker = Authenticator(shell.post)
+            shell.login_checker = authenticator = Authenticator(shell.post)
+            point.parts.authentication.hashing_threads = authenticator.threads
             past_worker = PastWorker(config, shell.post)
             shell.read_past = past_worker.read
             shell.companions.append(past_worker)
@@ -318,6 +325,7 @@ def _prepare_connection_point(machine: Machine, measures: Measures, config: Conf
     machine.reloading.fit = fit_to_open_files
     machine.parts.connections.possible = possible_connections(config.client_limits.connections)
     machine.parts.filter_parsing.has_worker = True
+    machine.parts.gate.key = hmac.digest(secret, b"verified passwords", "sha256")  # the same in the whole cluster
     machine.parts.gate.identity_listeners = config.identity_listeners
     machine.parts.gate.internal_secret = stored_secret(internal_secret(secret))
     return machine

@@ -16,11 +16,18 @@ on stderr.
     device_kb       growth of the resident memory per device, once all have subscribed
     used_kb         the same after each device has published and received a message
     reconnect_s     all devices drop their connections at once: the time until the last is logged in again
+    reconnect_us    CPU time per device for that, with its message
     attempts        their mean number of attempts
     missing         messages that did not arrive, including one that is sent to each device while it reconnects
     recoveries      how often the cluster has declared a slice dead, with the default `timing.role_lost_ms`;
                     the baseline has a longer one, because a restarted slice would distort its memory
     gc_ms           CPU time of the longest garbage collection
+
+With `--passwords`, each device is a user with a chosen password, and only logs in:
+
+    first_s         the time until all are logged in at a broker that has just started
+    elsewhere_s     the same when they return through the next connection point's port
+    ..._logins      how many were logged in within `--timeout`; the others count as `missing`
 
 The exit status is 1 if this checkout's broker failed, lost a message or declared a slice dead.
 """
@@ -30,6 +37,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import json
 import math
 import os
 import sys
@@ -49,7 +57,8 @@ from bench.common.printing import show
 from bench.common.process import process_tree, rss_mb
 from bench.common.workers import Workers
 from bench.devices.measuring import cpu_time
-from bench.fleet.load import devices
+from bench.fleet.load import PASSWORD, devices
+from cluster.users.secrets import stored_password
 
 T = TypeVar("T")
 Row = dict[str, Any]
@@ -58,7 +67,7 @@ OWN = "kittiwake"
 PROBE = Path(__file__).with_name("probe")
 SPARE_SOCKETS = 600
 """Connections kept free in each process, for the senders and for old connections that the broker has yet to close."""
-GROWTH_GOAL, MEMORY_GOAL, PAUSE_GOAL = 1.3, 0.5, 0.2
+GROWTH_GOAL, MEMORY_GOAL, PAUSE_GOAL, RECONNECT_GOAL = 1.3, 0.5, 0.2, 0.5
 
 
 async def measure(broker: RunningBroker, ports: list[int], row: Row, options: argparse.Namespace) -> AsyncIterator[str]:
@@ -88,24 +97,34 @@ async def measure(broker: RunningBroker, ports: list[int], row: Row, options: ar
     try:
         for at, port in enumerate(ports):
             workers.start(f"load process {at}", devices, f"d{at}", count, port, ports[at - 1], options.timeout)
+        if options.passwords:
+            for step in ("first", "elsewhere"):
+                seconds, counts = zip(*await phase("log_in", step == "elsewhere"), strict=True)
+                row[f"{step}_s"], row[f"{step}_logins"] = round(max(seconds), 1), sum(counts)
+                yield step
+            row["missing"] = total - min(row["first_logins"], row["elsewhere_logins"])
+            return
         row["missing"] = sum(await phase("warm_up"))
-        empty_us, empty_kb = await idle_us(), memory_kb()
+        empty_us, empty_kb = 0 if options.reconnect_only else await idle_us(), memory_kb()
         row["connect_us"] = round((await cpu_us(phase("join")))[0] / total)
         yield "connected"
-        row["idle_us"] = round((await idle_us() - empty_us) / total, 2)
-        row["device_kb"] = round((memory_kb() - empty_kb) / total, 1)
-        yield "idle"
-        row["missing"] += sum(await phase("use"))  # a connection's first message costs more
-        row["used_kb"] = round((memory_kb() - empty_kb) / total, 1)
-        yield "used"
-        await asyncio.sleep(options.seconds / 4)
-        rate = options.rate / len(ports)
-        each = max(round(rate * options.seconds), 1)
-        used_us, missing = await cpu_us(phase("publish", rate, each))
-        row["message_us"] = round(used_us / each / len(ports))
-        row["missing"] += sum(missing)
-        yield "published"
-        lost, back_s, attempts = zip(*await phase("reconnect"), strict=True)
+        if not options.reconnect_only:
+            row["idle_us"] = round((await idle_us() - empty_us) / total, 2)
+            row["device_kb"] = round((memory_kb() - empty_kb) / total, 1)
+            yield "idle"
+            row["missing"] += sum(await phase("use"))  # a connection's first message costs more
+            row["used_kb"] = round((memory_kb() - empty_kb) / total, 1)
+            yield "used"
+            await asyncio.sleep(options.seconds / 4)
+            rate = options.rate / len(ports)
+            each = max(round(rate * options.seconds), 1)
+            used_us, missing = await cpu_us(phase("publish", rate, each))
+            row["message_us"] = round(used_us / each / len(ports))
+            row["missing"] += sum(missing)
+            yield "published"
+        used_us, results = await cpu_us(phase("reconnect"))
+        lost, back_s, attempts = zip(*results, strict=True)
+        row["reconnect_us"] = round(used_us / total)
         row["missing"] += sum(lost)
         row["reconnect_s"], row["attempts"] = round(max(back_s), 1), round(sum(attempts) / total, 2)
         yield "reconnected"
@@ -116,6 +135,19 @@ async def measure(broker: RunningBroker, ports: list[int], row: Row, options: ar
         await asyncio.to_thread(workers.close)
 
 
+def write_users(path: Path, count: int, processes: int) -> str:
+    """Write a user for each device. One hash serves all, but with different expiries, so no two can share a check."""
+    secret = stored_password(PASSWORD, bytes(16))
+    names = [f"d{at}-{number}" for at in range(processes) for number in range(count // processes)]
+    users = {
+        name: {"role": "device", "secrets": [str(secret._replace(until_ms=(1 << 42) + 1000 * number))]}
+        for number, name in enumerate(names)
+    }
+    path.touch(mode=0o600)
+    path.write_text(json.dumps({"roles": {"device": {"publish": "all"}}, "users": users}))
+    return str(path)
+
+
 def start(
     name: str, count: int, directory: str, options: argparse.Namespace
 ) -> AbstractAsyncContextManager[RunningBroker]:
@@ -123,6 +155,8 @@ def start(
         return other_broker(name, directory)
     # An older checkout's default limit refuses a fleet.
     sections: dict[str, Any] = {} if name == OWN else {"durable": {"sessions": 2 * count}}
+    if options.passwords:
+        sections["users"] = write_users(Path(directory, "users.yaml"), count, options.connection_points)
     if not options.edge:
         sections["layers"] = {"connection_points": options.connection_points}
         if name == OWN:
@@ -186,12 +220,15 @@ def goals(rows: list[Row]) -> dict[str, dict[str, float]]:
     for row, other in zip(own, (row for row in rows if row["broker"] == "baseline"), strict=False):
         for key, goal in (("device_kb", MEMORY_GOAL), ("used_kb", MEMORY_GOAL), ("gc_ms", PAUSE_GOAL)):
             compare(f"{key}, to the baseline with {row['devices']}", key, row, other, goal)
+        compare(f"reconnect_s, to the baseline with {row['devices']}", "reconnect_s", row, other, RECONNECT_GOAL)
     return found
 
 
 async def all_rows(options: argparse.Namespace, sockets: int) -> list[Row]:
     rows = []
     for name in (OWN, *options.beside, *(["baseline"] if options.baseline else [])):
+        if options.only not in (None, name):
+            continue
         if name == "mosquitto" and command_of(name) is None:
             print("bench.fleet: mosquitto is not installed; skipping it")
             continue
@@ -217,8 +254,13 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--edge", action="store_true", help="measure `kittiwake edge` instead of a cluster")
     parser.add_argument("--beside", nargs="*", choices=["mosquitto"], default=["mosquitto"], help="other brokers")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
+    parser.add_argument("--only", choices=[OWN, "baseline"], help="skip the other brokers")
+    parser.add_argument("--reconnect-only", action="store_true", help="skip the idle and the message phases")
+    parser.add_argument("--passwords", action="store_true", help="measure only logins with chosen passwords")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
+    if options.passwords:
+        options.beside = []
     limit = allow_open_files()
     sockets = limit - min(RESERVED + SPARE_SOCKETS, limit // 2)
     options.deadline_s = time.monotonic() + 60 * options.minutes

@@ -13,12 +13,13 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 
 from bench.common.process import run
-from bench.devices.clients import SUBSCRIBE, TOPIC, PersistentClient, mqtt_packet, mqtt_text
+from bench.devices.clients import CONNECT, SUBSCRIBE, TOPIC, PersistentClient, mqtt_packet, mqtt_text
 from bench.devices.load import CONNECTING, TURN_S
 
 ATTEMPT_S = 30.0
 """How long a device waits for its connection and its login, before it tries again."""
 BACKOFF_S, BACKOFF_MAX_S = 1.0, 30.0
+PASSWORD = "a chosen password"
 WINDOW = 100
 """The most messages that a load process has in flight when it sends one for each device."""
 
@@ -93,6 +94,15 @@ class FleetDevice(PersistentClient):
             backoff_s = min(max(2 * backoff_s, BACKOFF_S), self.backoff_max_s)
 
 
+class PasswordDevice(FleetDevice):
+    """A device that is a user of its own."""
+
+    def login(self) -> bytes:
+        super().login()
+        credentials = b"".join(map(mqtt_text, (self.name, self.name, PASSWORD)))
+        return mqtt_packet(CONNECT, mqtt_text("MQTT") + bytes([4, 0xC0, 0, 0]) + credentials)
+
+
 class FleetLoad:
     """The phases of load. Each returns the number of messages that have not arrived within `timeout_s`."""
 
@@ -151,6 +161,19 @@ class FleetLoad:
         if not is_back:
             raise SystemExit(f"bench.fleet: not all devices were back and sent to within {self._timeout_s:g} s")
         return missing, back_s, sum(device.attempts for device in self._devices)
+
+    async def log_in(self, is_elsewhere: bool) -> tuple[float, int]:
+        """Connect all devices at once with passwords. Return the seconds, and how many were logged in by then."""
+        fleet, begun_s = [PasswordDevice(one.name) for one in self._devices], time.monotonic()
+        port = self._sender_port if is_elsewhere else self._port
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(device.stay_connected(port)) for device in fleet]
+            await self._until(lambda: all(one.back_s < math.inf for one in fleet))
+            for task, device in zip(tasks, fleet, strict=True):
+                task.cancel()
+                if device.transport is not None:
+                    device.transport.abort()
+        return time.monotonic() - begun_s, sum(one.back_s < math.inf for one in fleet)
 
     async def _send_to_all(self) -> None:
         for device in self._devices:

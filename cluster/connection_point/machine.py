@@ -179,8 +179,8 @@ class ConnectionPoint:
                 self._mqtt.adopt(event)
             case ClientConnected():
                 self._connected(event)
-            case HandshakeFailed(address, reason):
-                parts.connections.handshake_failed(address, reason)
+            case HandshakeFailed():
+                parts.connections.handshake_failed(*event)
             case Authenticated():
                 self._peer_messages.go_on_reading(parts.login.authenticated(event))
             case PastRead():
@@ -196,6 +196,7 @@ class ConnectionPoint:
             # The coordinator may have restarted, so it is sent the state and the requests that it may have lost.
             case LaneUp(peer) if peer == COORDINATOR_PEER:
                 parts.login.report()
+                self._out.extend(parts.gate.verified.copy_to(peer))
                 parts.held_wills.report()
                 parts.condition_requests.ask_again()
             case LaneUp(peer):

@@ -304,7 +304,13 @@ class Parts:
             replays=replays,
         )
         authentication = self.authentication = Authentication(
-            clock=clock, table=table, out=out, counters=counters, gate=gate, connections=connections
+            clock=clock,
+            membership=membership,
+            table=table,
+            out=out,
+            counters=counters,
+            gate=gate,
+            connections=connections,
         )
         self.takeovers = Takeovers(
             clock=clock,

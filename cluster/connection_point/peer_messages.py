@@ -55,6 +55,7 @@ from cluster.messages import (
     ListUsage,
     Message,
     MoveClients,
+    PasswordsVerified,
     Peer,
     Prepare,
     PublishersFinished,
@@ -178,6 +179,8 @@ class PeerMessages:
                 parts.receive_permissions.install(parts.authentication.install(message))
                 # Not left to the next tick, because the next list may have a removed name again.
                 parts.durable_sessions.end_orphans(parts.resident_sessions)
+            case PasswordsVerified(fingerprints):
+                parts.gate.verified.add(fingerprints)
             case Reload():
                 self._reload(message)
             case ReferralQuotas():

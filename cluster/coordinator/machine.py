@@ -96,6 +96,7 @@ from cluster.messages import (
     Loads,
     Nodes,
     OperatorRequest,
+    PasswordsVerified,
     Peer,
     Rebuilt,
     Received,
@@ -351,6 +352,8 @@ class Coordinator:
                 self._conditions.take(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
+            case PasswordsVerified():
+                self._users.verified(peer, message)
             case Reloaded(version):
                 record.reload_version = version
             case Referred():

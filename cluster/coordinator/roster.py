@@ -125,6 +125,8 @@ class Roster:
         """Send the user list to a connection point, unless this version was already sent."""
         users, record = self._shared.stored.users, self._shared.records[peer]
         if users is not None and record.users_sent != users.version:
+            if not record.users_sent:
+                self._shared.out += self._shared.passwords.copy_to(peer)
             record.users_sent = users.version
             self._shared.out.append(Send(peer, users))
 

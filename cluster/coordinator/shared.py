@@ -12,6 +12,7 @@ from cluster.coordinator.target import Worker
 from cluster.coordinator.transition import Transition
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Instruction, Peer, Persist
 from cluster.metrics.observed import Ledger
+from cluster.users.verified import VerifiedPasswords
 from cluster.view import View, view_of
 
 
@@ -33,6 +34,7 @@ class SharedState:
         self.transition: Transition | None = None
         self.recovery: Recovery | None = None
         self.ledger = Ledger()
+        self.passwords = VerifiedPasswords()
         self.users_failed = ""
         """The error from reading the users file, or ""."""
         self.now_ms = 0

@@ -18,7 +18,7 @@ from cluster.coordinator.records import State
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
-from cluster.messages import CONNECTION_POINT, Peer, Users, UsersInForce
+from cluster.messages import CONNECTION_POINT, PasswordsVerified, Peer, Send, Users, UsersInForce
 
 
 class UsersRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -86,6 +86,13 @@ class UserDistribution:
         """Record that a connection point has applied a version of the user list."""
         record = self._shared.records[peer]
         record.users_version = max(record.users_version, message.version)
+
+    def verified(self, sender: Peer, message: PasswordsVerified) -> None:
+        """Pass newly verified passwords on. A connection point that has no users yet gets all with its first list."""
+        if new := self._shared.passwords.add(message.fingerprints):
+            for peer, record in sorted(self._shared.records.items()):
+                if record.users_sent and record.join is not None and peer != sender:
+                    self._shared.out.append(Send(peer, PasswordsVerified(new)))
 
     def _install(self, document: bytes) -> None:
         shared = self._shared

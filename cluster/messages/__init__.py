@@ -284,7 +284,7 @@ from cluster.messages.transition import (
     Switch,
     TransitionMessage,
 )
-from cluster.messages.users import Users, UsersInForce, UsersMessage
+from cluster.messages.users import PasswordsVerified, Users, UsersInForce, UsersMessage
 from cluster.messages.valid import (
     AboutValid,
     FindKeys,
@@ -485,6 +485,7 @@ __all__ = [
     "Part",
     "PartReport",
     "PassClient",
+    "PasswordsVerified",
     "PastRead",
     "PauseClient",
     "Peer",

@@ -58,6 +58,8 @@ class HandshakeFailed(NamedTuple):
 
     address: str
     reason: str
+    was_queued: bool = False
+    """The socket was never read. It has cost little, so it does not count towards `failures_per_second`."""
 
 
 class FilterParsed(NamedTuple):

@@ -24,4 +24,11 @@ class UsersInForce(Message, frozen=True, array_like=True, tag=96, gc=False):
     version: int
 
 
-UsersMessage = Users | UsersInForce
+class PasswordsVerified(Message, frozen=True, array_like=True, tag=197, gc=False):
+    """Between connection points and the coordinator: these passwords have passed their slow check."""
+
+    fingerprints: list[bytes]
+    """HMACs of a user name, a password and its stored hash. They are fast to compute, so they are never stored."""
+
+
+UsersMessage = Users | UsersInForce | PasswordsVerified

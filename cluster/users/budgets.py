@@ -130,6 +130,10 @@ class FailedLogins:
             del self._buckets[user, address]
         return left >= 1
 
+    def refund(self, user: str, address: str) -> None:
+        if (bucket := self._buckets.get((user, address))) is not None:
+            bucket.left += 1
+
     def failed(self, user: str, address: str, now_ms: int) -> None:
         bucket = self._buckets.pop((user, address), None) or Bucket(FAILURES, FAILURES_MS, now_ms)
         bucket.take(1, now_ms)

@@ -20,7 +20,8 @@ A guest's role belongs to the login and not to the name, because two tokens for 
 The caller stores `LoggedIn.guest` with the connection and passes it to `permission`.
 
 Verifying a user-chosen password takes a third of a second. After a success, the gate caches an HMAC of the name and
-password for as long as the users file contains that password's hash.
+password for as long as the users file contains that password's hash. A password counts as a failed guess until it has
+passed, because a guesser need not wait for the check: a cached password would have been accepted at once.
 
 All failed logins get the same message, which prevents user enumeration. The caller makes them take the same time.
 """
@@ -46,6 +47,7 @@ from cluster.users.permission import EVERYTHING_ALLOWED, INTERNAL_PERMISSION, Pe
 from cluster.users.secrets import StoredSecret, parse_secret
 from cluster.users.template import CLIENT, uses_client
 from cluster.users.tokens import TokenError, TokenValidator
+from cluster.users.verified import VerifiedPasswords
 from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import ACKNOWLEDGER
 
@@ -152,7 +154,7 @@ class Gate:
     """Authenticates logins and resolves permissions, using the latest copy of the users file."""
 
     def __init__(self, key: bytes = b"") -> None:
-        """Start without access control until users are installed. `key` is a random HMAC key for caching passwords."""
+        """Start without access control until users are installed. `key` is a secret HMAC key for caching passwords."""
         self.version = 0
         """The version of the installed copy of the users file, or 0 before the first."""
         self.is_open = True
@@ -164,7 +166,7 @@ class Gate:
         self.edited: set[str] = set()
         """The users whose entry the last `install` has changed or removed."""
         self._expiries: list[tuple[int, str]] = []  # (Unix ms, user) of the secrets that expire, the latest first
-        self._key = key
+        self.key = key
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
         self._tokens_failure = ""
@@ -174,7 +176,8 @@ class Gate:
         self._certificates: dict[str, str] = {}
         self._terms: dict[str, bytes] = {}
         self._known_wrong: dict[bytes, None] = {}  # HMACs of credentials that failed since the last `install`
-        self._remembered: dict[bytes, StoredSecret] = {}
+        self._unchecked: dict[bytes, str] = {}  # HMACs of credentials that await a check, and the address charged
+        self.verified = VerifiedPasswords()
         self._answers: dict[bytes, tuple[str, int]] = {}  # cached directory responses: (role, expiry in ms)
         self._failures = FailedLogins()
 
@@ -346,10 +349,29 @@ class Gate:
                 return self._admitted(request.user, request, proof=secret.digest)
         slow = tuple(secret for secret in secrets if secret.is_slow)
         if not slow:
-            return self._guessed(request, "the secret is wrong or has expired", now_ms)
-        if (known := self._remembered.get(self._mark(request))) is not None and known in slow:
-            return self._admitted(request.user, request, proof=known.digest)
-        return PasswordCheck(request, slow)
+            _remember(self._known_wrong, self._mark(request), None)
+            return self._failed(request, "the secret is wrong or has expired", now_ms)
+        check = PasswordCheck(request, slow)
+        if (known := self.cached_result(check)) is not None:
+            return self._passed(request, known)
+        if (mark := self._mark(request)) not in self._unchecked:
+            _remember(self._unchecked, mark, request.address)
+            self._failures.failed(request.user, request.address, now_ms)
+        return check
+
+    def cached_result(self, check: PasswordCheck) -> StoredSecret | None:
+        """Return the stored hash that the password is known to match, or None."""
+        return next(
+            (one for one in check.secrets if self.fingerprint(check.request, one.digest) in self.verified), None
+        )
+
+    def fingerprint(self, request: LoginRequest, digest: bytes) -> bytes:
+        return hmac.digest(self._mark(request), digest, "sha256")
+
+    def _passed(self, request: LoginRequest, secret: StoredSecret) -> LoggedIn | LoginRefused:
+        if (address := self._unchecked.pop(self._mark(request), None)) is not None:
+            self._failures.refund(request.user, address)
+        return self._admitted(request.user, request, proof=secret.digest)
 
     def checked(self, check: Check, found: Any, now_ms: int) -> LoggedIn | LoginRefused:
         """Complete a login, given the result `found` of its password hash check or user directory request."""
@@ -360,12 +382,14 @@ class Gate:
             return self._answered(check, found or DirectoryAnswer(failure="it was not asked"), now_ms)
         user = self._document.users.get(request.user)
         if found is None:
-            is_current = user is not None and all(one in check.secrets for one in _secrets(user, now_ms))
-            return (self._guessed if is_current else self._failed)(request, "the password is wrong", now_ms)
+            self._unchecked.pop(self._mark(request), None)
+            if user is not None and all(one in check.secrets for one in _secrets(user, now_ms)):
+                _remember(self._known_wrong, self._mark(request), None)
+            return _wrong("the password is wrong")
         if user is None or user.disabled or found not in _secrets(user, now_ms):
-            return self._failed(request, "the user has changed meanwhile", now_ms)
-        _remember(self._remembered, self._mark(request), found)
-        return self._admitted(request.user, request, proof=found.digest)
+            return _wrong("the user has changed meanwhile")
+        self.verified.add([self.fingerprint(request, found.digest)])
+        return self._passed(request, found)
 
     def renew(
         self, user: str, token: str, now_ms: int, client: str = "", listener: str = ""
@@ -516,14 +540,8 @@ class Gate:
         self._failures.failed(request.user, request.address, now_ms)
         return _wrong(logged_reason)
 
-    def _guessed(self, request: LoginRequest, logged_reason: str, now_ms: int) -> LoginRefused:
-        if self._mark(request) in self._known_wrong:
-            return _wrong(logged_reason)  # clients that shared one check made a single guess
-        _remember(self._known_wrong, self._mark(request), None)
-        return self._failed(request, logged_reason, now_ms)
-
     def _mark(self, request: LoginRequest) -> bytes:
-        return hmac.digest(self._key, f"{prefix_of(request.user)}/{request.password}".encode(), "sha256")
+        return hmac.digest(self.key, f"{prefix_of(request.user)}/{request.password}".encode(), "sha256")
 
 
 def _other_listener(request: LoginRequest) -> str:

@@ -23,6 +23,12 @@ def test_a_message_that_does_not_arrive_is_missing():
 
 
 @pytest.mark.slow
+def test_a_fleet_with_passwords(capsys):
+    assert command.main(["--edge", "--passwords", "--devices", "4", "--timeout", "60", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["kittiwake with 4"]["elsewhere_logins"] == 4
+
+
+@pytest.mark.slow
 def test_a_small_fleet(capsys):
     assert (
         command.main(["--edge", "--devices", "20", "200", "--seconds", "0.2", "--timeout", "20", "--beside", "--json"])

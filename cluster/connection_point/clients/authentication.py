@@ -6,7 +6,9 @@
     renewal      a new token of the same user extends the login; an invalid token changes nothing
     review       after a change of the users, or the expiry of a secret, each login gets its new permission or ends
 
-Devices that share a login and connect together share one password check.
+Password checks wait in a queue, which `client_limits.waiting_clients` bounds, and run on one thread per core. A client
+that leaves the queue costs no hash. Devices that share a login share one check, and all connection points learn of
+each success (`cluster/users/verified.py`).
 
 The delay slows down guessing, and makes an unknown user name take as long as a wrong secret. Refusals are sent in the
 order of the Hellos, so a slow password check delays all of them and does not reveal which users have a password.
@@ -23,9 +25,19 @@ from cluster.connection_point.clients.traces import trace_event
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import LOGINS_FOR, Counters
+from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import MAIN_LISTENER, SDK_LISTENER, Authenticate, Authenticated, Users
+from cluster.messages import (
+    COORDINATOR_PEER,
+    MAIN_LISTENER,
+    SDK_LISTENER,
+    Authenticate,
+    Authenticated,
+    PasswordsVerified,
+    Send,
+    Users,
+)
 from cluster.users.directory import DirectoryAnswer
 from cluster.users.gate import (
     Check,
@@ -44,11 +56,7 @@ from cluster.wire.frames import Bye
 
 REFUSED_MS = 1000
 """How long after a client's Hello frame a refused login is answered, which slows down password guessing."""
-CHECKS_MAX = {PasswordCheck: 10, DirectoryCheck: 32}
-"""Maximum number of pending credential checks of each kind.
-
-A password check takes a third of a second, so a longer queue could exceed the login timeout, `login_ms`.
-"""
+DIRECTORY_CHECKS_MAX = 32
 DIRECTORY_MS = 2000
 """Timeout for the directory service's response."""
 TOO_MANY = LoginRefused("too_many", "too many logins are being checked", "too many logins are being checked")
@@ -76,9 +84,17 @@ class Authentication:
     """Checks the credentials of logins and token renewals."""
 
     def __init__(
-        self, clock: Clock, table: ClientTable, out: Output, counters: Counters, gate: Gate, connections: Connections
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        gate: Gate,
+        connections: Connections,
     ) -> None:
         self._clock = clock
+        self._membership = membership
         self._table = table
         self._out = out
         self._counters = counters
@@ -90,6 +106,10 @@ class Authentication:
         """Login attempts whose credential check is pending, including those whose client has disconnected."""
         self._following: dict[int, Attempt] = {}
         """Login attempts that wait for the password check of another attempt."""
+        self._queued: dict[int, PasswordCheck] = {}
+        """The password checks that wait for a thread, oldest first."""
+        self.hashing_threads = 1
+        """How many passwords this machine can hash at once. Its connection points divide them."""
 
     def authenticate(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
         """Check a login. Return its Hello frame with the effective client id, or None if refused or pending."""
@@ -112,34 +132,51 @@ class Authentication:
         self._attempts[connection.number] = attempt
         if self._is_full(found):
             found = TOO_MANY
-        if isinstance(found, PasswordCheck) and (first := self._same_check(found)) is not None:
-            attempt.check = found
-            self._following[connection.number] = attempt
-            first.followers.append(connection.number)
-        elif isinstance(found, LoginRefused):
+        if isinstance(found, LoginRefused):
             self._refuse(connection, attempt, found)
+            return None
+        attempt.check = found
+        if isinstance(found, DirectoryCheck):
+            self._start(connection.number, found)
+        elif (first := self._same_check(found)) is not None:
+            self._follow(connection.number, first)
         else:
-            attempt.check = found
-            self._checking[connection.number] = attempt
-            self._out.append(Authenticate(connection.number, found))
+            self._queued[connection.number] = found
+            self._start_queued()
         return None
+
+    def _start(self, number: int, check: Check | KnownResult) -> None:
+        self._checking[number] = self._attempts[number]
+        self._out.append(Authenticate(number, check))
+
+    def _follow(self, number: int, first: Attempt) -> None:
+        self._following[number] = self._attempts[number]
+        first.followers.append(number)
+
+    def _start_queued(self) -> None:
+        sharing = 1 + sum(map(self._membership.is_beside, self._membership.others))
+        while self._queued and self._running(PasswordCheck) * sharing < self.hashing_threads:
+            check = self._queued.pop(number := next(iter(self._queued)))
+            known = self._gate.cached_result(check)  # another connection point may have verified it meanwhile
+            self._start(number, check if known is None else KnownResult(known))
+            for later in [later for later, other in self._queued.items() if check.repeats(other)]:
+                del self._queued[later]
+                self._follow(later, self._attempts[number])
 
     def _same_check(self, check: PasswordCheck) -> Attempt | None:
         """Return a login attempt that is already running an identical password check, or None."""
         return next((one for one in self._checking.values() if check.repeats(one.check)), None)
 
     def _is_full(self, found: LoginRefused | Check) -> bool:
-        """Return whether the client must retry later because too many checks are pending.
+        """Return whether the client must retry later because too many requests to the directory are pending.
 
-        This also applies to logins refused without a check. Otherwise the response would reveal which users have a
-        password.
+        This also applies to logins refused without a check. Otherwise the response would reveal which users are listed.
         """
-        if isinstance(found, LoginRefused):
-            return found.code == "login" and any(map(self._is_full_of, CHECKS_MAX))
-        return self._is_full_of(type(found))
+        is_affected = found.code == "login" if isinstance(found, LoginRefused) else isinstance(found, DirectoryCheck)
+        return is_affected and self._running(DirectoryCheck) >= DIRECTORY_CHECKS_MAX
 
-    def _is_full_of(self, kind: type[Check]) -> bool:
-        return sum(isinstance(attempt.check, kind) for attempt in self._checking.values()) >= CHECKS_MAX[kind]
+    def _running(self, kind: type[Check]) -> int:
+        return sum(isinstance(attempt.check, kind) for attempt in self._checking.values())
 
     def authenticated(self, event: Authenticated) -> tuple[Connection, frames.Hello] | None:
         """Handle the result of a slow credential check. If it passed, return the connection and its Hello frame."""
@@ -147,6 +184,10 @@ class Authentication:
         # The followers get the result as separate events, so that many logins do not stall the connected clients.
         self._out.extend(Authenticate(number, KnownResult(event.result)) for number in attempt.followers)
         found = self._checked(attempt, event.result)
+        if isinstance(attempt.check, PasswordCheck) and (known := self._gate.cached_result(attempt.check)):
+            fingerprint = self._gate.fingerprint(attempt.check.request, known.digest)
+            self._out.append(Send(COORDINATOR_PEER, PasswordsVerified([fingerprint])))
+        self._start_queued()
         connection = self._table.connections.get(event.connection)
         if connection is None or attempt.bye is not None:
             return None  # the gate has cached the result for the client's next attempt
@@ -212,6 +253,7 @@ class Authentication:
     def cancel(self, number: int) -> None:
         """Drop the login attempt of a closed connection."""
         self._attempts.pop(number, None)
+        self._queued.pop(number, None)
 
     def install(self, users: Users) -> set[str]:
         """Apply a new list of users to the connections. Return the names of the users whose permission has changed."""

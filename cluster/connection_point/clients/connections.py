@@ -160,15 +160,19 @@ class Connections:
         """Return what limits the connections, and the used fraction of that limit."""
         return self._limited_by, max(len(self._table.connections), len(self.sockets)) / self._limits.connections
 
+    def waiting_fill(self) -> float:
+        return len(self._waiting) / self._limits.waiting_clients
+
     def add(self, connection: Connection) -> None:
         """Open a connection without checking the limits."""
         self._table.connections[connection.number] = connection
         self._counters["connections"] = len(self._table.connections)
 
-    def handshake_failed(self, address: str, reason: str) -> None:
-        """Count and log a failed TLS or WebSocket handshake."""
+    def handshake_failed(self, address: str, reason: str, was_queued: bool) -> None:
+        """Count and log a failed TLS or WebSocket handshake, or a socket that ended in the queue before it."""
         self._counters["refused"] += 1
-        self._admission.fail(self._clock.now_ms, self._out)
+        if not was_queued:
+            self._admission.fail(self._clock.now_ms, self._out)
         self.refusal_log.write("connection refused: a client", address, reason)
 
     def full(self, number: int, full: bool) -> None:

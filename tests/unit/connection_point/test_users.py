@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cluster.connection_point.clients.authentication import CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
+from cluster.connection_point.clients.authentication import DIRECTORY_CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
 from cluster.connection_point.clients.refusal_log import LINES_PER_S
 from cluster.messages import (
     COORDINATOR_PEER,
@@ -20,7 +20,7 @@ from cluster.messages import (
 )
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import UsersDocument, encode
-from cluster.users.gate import NOBODY, WRONG, PasswordCheck
+from cluster.users.gate import NOBODY, WRONG
 from cluster.users.secrets import parse_secret
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
@@ -129,8 +129,8 @@ def test_a_second_hello_is_malformed_once_the_first_is_decided(edge: Edge) -> No
     assert edge.bye(connection).code == "malformed"
 
 
-def test_with_many_passwords_to_check_others_come_again_and_secrets_still_work(edge: Edge) -> None:
-    waiting = [say(edge, greeting("maria", f"guess {number}")) for number in range(CHECKS_MAX[PasswordCheck])]
+def test_with_many_passwords_to_check_refusals_wait_and_secrets_still_work(edge: Edge) -> None:
+    waiting = [say(edge, greeting("maria", f"guess {number}")) for number in range(10)]
     late = [say(edge, greeting("maria", "chosen")), say(edge, greeting("nobody"))]
     assert isinstance(edge.heard(say(edge, greeting("pza")))[0], frames.Welcome)
     edge.pass_ms(REFUSED_MS)
@@ -138,6 +138,15 @@ def test_with_many_passwords_to_check_others_come_again_and_secrets_still_work(e
     for connection in waiting:
         edge.feed(Authenticated(connection, None))
     edge.pass_ms(50)
+    assert [edge.bye(connection) for connection in late] == [frames.Bye("login", WRONG)] * 2
+
+
+def test_with_many_requests_to_the_directory_others_must_retry(edge: Edge) -> None:
+    edge.feed(users(2, Hook("http://127.0.0.1/login")))
+    for number in range(DIRECTORY_CHECKS_MAX):
+        say(edge, greeting(f"guest-{number}"))
+    late = [say(edge, greeting("guest")), say(edge, greeting("pza", "wrong"))]
+    edge.pass_ms(DIRECTORY_MS)
     assert [edge.bye(connection) for connection in late] == [frames.Bye("too_many", TOO_MANY.reason)] * 2
 
 

@@ -9,6 +9,7 @@ from cluster.coordinator.machine import Coordinator
 from cluster.messages import (
     CONNECTION_POINT,
     LaneUp,
+    PasswordsVerified,
     Peer,
     Persist,
     Send,
@@ -22,9 +23,9 @@ FIRST, SECOND = (Peer(CONNECTION_POINT, slot) for slot in range(2))
 
 
 def told(control: Control, peer: Peer) -> list[Any]:
-    """Return the Users and Serve that a connection point was sent since the last `take`."""
+    """Return the messages about users, and Serve, that a connection point was sent since the last `take`."""
     messages = [one.message for one in control.said if isinstance(one, Send) and one.peer == peer]
-    return [one for one in messages if isinstance(one, Users | Serve)]
+    return [one for one in messages if isinstance(one, Users | Serve | PasswordsVerified)]
 
 
 def hand(control: Control, document: bytes) -> Any:
@@ -104,6 +105,21 @@ def test_a_connection_point_that_joins_later_has_the_newest_version_before_its_f
     assert control.ask("users")["waiting"] == ["connection_point 0"], "a newcomer has no clients yet"
     control.settle()
     assert told(control, SECOND) == [Users(2, b"two"), Serve(2)]
+
+
+def test_verified_passwords_reach_other_and_restarted_connection_points_but_not_the_disk() -> None:
+    control = Control(layers(connection_points=2)).serve()
+    hand(control, b"one")
+    control.take()
+    verified = PasswordsVerified([b"fingerprint"])
+    control.say(FIRST, verified)
+    control.say(FIRST, verified)
+    assert control.said == [Send(SECOND, verified)]
+    control.take()
+    control.die(SECOND)
+    control.settle()
+    assert told(control, SECOND) == [verified, Users(1, b"one"), Serve(2)]
+    assert not control.restart().machine._shared.passwords
 
 
 def test_one_that_died_is_waited_for_until_it_is_replaced() -> None:

@@ -1,4 +1,4 @@
-"""Authentication: sequential password hashing in a thread, and HTTP directory lookups against a test server."""
+"""Authentication: password hashing in threads, and HTTP directory lookups against a test server."""
 
 from __future__ import annotations
 
@@ -51,6 +51,26 @@ class Answers:
 
     async def take(self, count: int) -> list[Authenticated]:
         return [await self._queue.get() for _ in range(count)]
+
+
+@pytest.fixture(autouse=True)
+def one_core(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(authenticating, "usable_cores", lambda: (1.0, None))
+
+
+@conversation
+async def test_each_core_hashes_as_far_as_the_memory_allows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(authenticating, "usable_cores", lambda: (8.0, None))
+    monkeypatch.setattr(authenticating, "usable_memory", lambda: (1 << 30, 0.0))
+    answers, first = Answers(), threading.Event()
+    authenticator = Authenticator(answers.put)
+    assert authenticator.threads == 2
+    authenticator.check(1, Check("one", first))
+    authenticator.check(2, Check("two"))
+    assert (await answers.take(1))[0].connection == 2
+    first.set()
+    await answers.take(1)
+    authenticator.close()
 
 
 @conversation
