@@ -111,7 +111,7 @@ class Clients:
         if settings.is_shared or (settings.shared is None and Siblings(secret).is_supported()):
             self._siblings = Siblings(secret)
             if settings.ready_port is not None:
-                self._readiness = Readiness(self._siblings, self._proxies)
+                self._readiness = Readiness(self._siblings, settings.proxies, self.handshake_failed)
                 await self._readiness.listen(settings.host, settings.ready_port)
 
     def allow_moves(self, slot: int, incarnation: int) -> None:

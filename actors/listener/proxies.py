@@ -33,7 +33,7 @@ class Proxies:
         refused: Called with the proxy's address and the reason when a header is missing, invalid or late.
     """
 
-    def __init__(self, networks: Sequence[str], refused: Callable[[str, str], None]) -> None:
+    def __init__(self, networks: Sequence[str], refused: Callable[[str, str], object]) -> None:
         self._networks = networks
         self._refused = refused
 

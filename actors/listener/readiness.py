@@ -5,6 +5,9 @@ any of them. So each announces its state to the others, and one that cannot serv
 
 The port is separate from the client ports and speaks plain HTTP, so that probes need no certificate, and get a reason
 while the client ports are closed.
+
+A thread answers, because an overloaded event loop would answer late. The load balancer would then take the machine for
+dead, and cut off all its clients.
 """
 
 from __future__ import annotations
@@ -12,6 +15,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from functools import partial
 from http import HTTPStatus
 
 from actors.listener.proxies import Proxies
@@ -30,21 +37,35 @@ REQUESTS_MAX = 256
 class Readiness:
     """One connection point's state, and its end of the machine's readiness port."""
 
-    def __init__(self, siblings: Siblings, proxies: Proxies) -> None:
+    def __init__(self, siblings: Siblings, proxies: Sequence[str], refused: Callable[[str, str], None]) -> None:
         self._siblings = siblings
-        self._proxies = proxies
+        self._proxies = Proxies(proxies, partial(asyncio.get_running_loop().call_soon_threadsafe, refused))
         self._address = ""
         self._state = STARTING
         self._announcement: socket.socket | None = None
-        self._acceptor = SharedAcceptor(self._serve, siblings)
+        self._thread: threading.Thread | None = None
+        self._closed: Future[None] = Future()
         self._pending: dict[asyncio.Timeout, None] = {}
         """The time limits of the incomplete requests, oldest first."""
 
     async def listen(self, host: str, port: int) -> None:
         """Start answering requests. Raises OSError."""
         self._address = f"{host} port {port}"
-        await self._acceptor.bind(host, port)
-        self._acceptor.open()
+        bound: Future[None] = Future()
+        self._thread = threading.Thread(target=asyncio.run, args=[self._run(host, port, bound)], daemon=True)
+        self._thread.start()
+        await asyncio.shield(asyncio.wrap_future(bound))
+
+    async def _run(self, host: str, port: int, bound: Future[None]) -> None:
+        with contextlib.closing(SharedAcceptor(self._serve, self._siblings)) as acceptor:
+            try:
+                await acceptor.bind(host, port)
+                acceptor.open()
+            except Exception as error:
+                bound.set_exception(error)
+            else:
+                bound.set_result(None)
+                await asyncio.wrap_future(self._closed)
 
     def set_state(self, state: str) -> None:
         """Set this connection point's state: READY, or the reason why it accepts no clients."""
@@ -56,7 +77,9 @@ class Readiness:
             former.close()
 
     def close(self) -> None:
-        self._acceptor.close()
+        if self._thread is not None and not self._closed.done():
+            self._closed.set_result(None)
+            self._thread.join()
         if self._announcement is not None:
             self._announcement.close()
 

@@ -136,6 +136,16 @@ async def test_ready_answers_for_the_whole_machine():
 
 
 @conversation
+async def test_a_blocked_event_loop_does_not_make_the_machine_look_dead():
+    port, ready = unused_ports(2)
+    async with listening(port, ready_port=ready) as one:
+        one.open()
+        with socket.create_connection((LOOPBACK, ready), timeout=30) as probe:
+            probe.sendall(b"GET /ready HTTP/1.0\r\n\r\n")
+            assert probe.recv(1000).startswith(b"HTTP/1.1 200")
+
+
+@conversation
 async def test_idle_connections_do_not_block_the_readiness_port(monkeypatch):
     monkeypatch.setattr("actors.listener.readiness.REQUESTS_MAX", 2)
     monkeypatch.setattr("actors.listener.readiness.REQUEST_S", 1000)
