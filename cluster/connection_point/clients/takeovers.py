@@ -158,7 +158,9 @@ class Takeovers:
         durable = session.durable
         if durable is not None and (durable.frozen_to is not None or durable.arriving is not None):
             return self._table.sessions.get(durable.number) is session
-        return self._is_busy(session)
+        # The DISCONNECT of a forwarded connection, which discards its will, may still be on its way here.
+        connection = None if session.connection is None else self._table.connections.get(session.connection)
+        return (connection is not None and connection.forwarded_by is not None) or self._is_busy(session)
 
     def _is_busy(self, session: Session) -> bool:
         if session.awaits_socket:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.messages import COORDINATOR_PEER, Publications, Received, Send, TakeoverBarrier
-from cluster.mqtt.packets import PublishPacket, Will
+from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
 from tests.support.mqtt.site import PERSISTENT, Firmware, Site
 from tests.support.mqtt.steps import send_and_sleep
 
@@ -71,6 +71,22 @@ def test_a_login_elsewhere_waits_for_the_last_publication_of_the_old_connection(
     site.assembly.feed(*delayed.pop())
     site.wait(1)
     assert reader.messages() == [("t", "1"), ("t", "2")]
+
+
+def test_a_login_does_not_overtake_the_disconnect_of_a_forwarded_connection():
+    def lose_relays(_, instructions):
+        return [one for one in instructions if not (isinstance(one, Send) and isinstance(one.message, Relay))]
+
+    site = Site()
+    watcher = site.device("watcher", "state")
+    site.device("lamp", **PERSISTENT).drop()
+    old = site.device("lamp", slot=1, will=Will("state", b"Offline", 1, False), **PERSISTENT)
+    usual, site.assembly.instruct = site.assembly.instruct, lose_relays
+    old.say(DisconnectPacket())
+    new = site.device("lamp", **PERSISTENT)
+    site.assembly.instruct = usual
+    site.wait(3)
+    assert (new.came[0].session_present, watcher.messages()) == (True, [])
 
 
 def test_a_lost_barrier_only_delays_the_login():
