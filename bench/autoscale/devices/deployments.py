@@ -85,8 +85,10 @@ async def three_machines(folder: Path, sections: dict[str, Any], has_tls: bool) 
         path, nodes, credentials = site.image / "machines.yaml", site.nodes[:-1], _add_user(site.image)
         document = yaml.safe_load(path.read_text()) | sections
         del document["layers"], document["output"]
-        if not has_tls:
-            document["client_port"] |= {"tls": None, "insecure": "no-tls"}
+        port = document["mqtt"]["port"]
+        if not has_tls:  # the SDK port keeps TLS, because the sink sends no secret to another machine without it
+            plain = {"host": document["client_port"]["host"], "port": port, "insecure": "no-tls"}
+            document["mqtt"] = {"port": None, "listeners": [plain]}
         path.write_text(yaml.safe_dump(document))
         for host in (site.head, *nodes):
             site.boot(host)
@@ -95,6 +97,6 @@ async def three_machines(folder: Path, sections: dict[str, Any], has_tls: bool) 
         try:
             admin = open_admin(msgspec.structs.replace(load_config(path), data_directory=str(folder / "admin")))
             tls = ssl.create_default_context(cafile=site.image / "ca.pem") if has_tls else None
-            yield Deployment(admin, PUBLIC_ADDRESS, document["mqtt"]["port"], credentials, tls, site)
+            yield Deployment(admin, PUBLIC_ADDRESS, port, credentials, tls, site)
         finally:
             await asyncio.to_thread(site.kittiwake, nodes[0], "stop")
