@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -41,9 +42,9 @@ class MovingSockets:
         self._leaving: dict[int, PassedSocket] = {}
         self.is_serving = asyncio.Event()
         """Sockets wait for this. Until the users are known, a login would be granted every permission."""
-        self._diverted: list[int] = []
-        """The slots that get the next new connections."""
-        self._divert_until_s = self._warn_after_s = 0.0
+        self._diverted: dict[str, tuple[float, list[int]]] = {}
+        """By IP address: until when its new connections are diverted, and a slot for each."""
+        self._warn_after_s = 0.0
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.add(task := self._loop.create_task(work))
@@ -97,15 +98,21 @@ class MovingSockets:
             self._warn_after_s = self._loop.time() + WARN_EVERY_S
             log.warning("sockets cannot be passed to connection point %d: %s", slot, str(error) or "it is not reading")
 
-    def divert(self, slot: int, count: int) -> None:
-        earlier = self._diverted if self._loop.time() < self._divert_until_s else []
-        self._diverted, self._divert_until_s = earlier + [slot] * count, self._loop.time() + DIVERT_S
+    def divert(self, slot: int, addresses: list[str]) -> None:
+        now_s = self._loop.time()
+        self._diverted = {address: one for address, one in self._diverted.items() if now_s < one[0]}
+        for address in addresses:
+            self._diverted.setdefault(address, (now_s + DIVERT_S, []))[1].append(slot)
 
     async def diverts(self, accepted: socket.socket, passed: PassedSocket) -> bool:
         """Pass a new MQTT connection on before its TLS handshake, if that is wanted. Return whether it has left."""
-        if not self._diverted or self._loop.time() >= self._divert_until_s or passed.is_pinned or not passed.port[0]:
+        if not self._diverted or passed.is_pinned or not passed.port[0]:
             return False
-        return await self._send(self._diverted.pop(), accepted, passed)
+        until_s, slots = self._diverted.get(passed.proxied.source or accepted.getpeername()[0], (0, []))
+        if not slots or self._loop.time() >= until_s:
+            return False
+        # Clients behind one NAT look alike, and only some of them arrive here. A random choice keeps the proportions.
+        return await self._send(slots.pop(random.randrange(len(slots))), accepted, passed)
 
     def close(self) -> None:
         for task in self._tasks:

@@ -436,9 +436,9 @@ class Shell:
                 self.clients.end(connection)
             case PassClient():
                 self.clients.pass_on(instruction)
-            case DivertClients(slot, count):
+            case DivertClients(slot, addresses):
                 if self.clients.moving is not None:
-                    self.clients.moving.divert(slot, count)
+                    self.clients.moving.divert(slot, addresses)
             case PauseClient(connection):
                 self.clients.pause(connection)
             case ResumeClient(connection):
@@ -468,8 +468,8 @@ class Shell:
             case ReadPast():
                 assert self.read_past is not None, "only connection points read the output"
                 self.read_past(instruction)
-            case Log(text):
-                log.warning("%s: %s", self._own.peer, text)
+            case Log(text, is_routine):
+                log.log(logging.INFO if is_routine else logging.WARNING, "%s: %s", self._own.peer, text)
             case (
                 AppendOutput()
                 | NameOutputClients()

@@ -90,12 +90,13 @@ class Layers(Settings, frozen=True):
 class ProcessSettings(Settings, frozen=True):
     """Whether the slices share one process, which is cheaper, or run in separate ones, which use more cores.
 
-    placement: `auto` starts the slices in one process, splits them when it stays busy, and merges them again when they
-    stay quiet. With a size above 1 in `layers`, `ray.address` or `store.url`, it is the same as `separate`, which gives
-    each slice its own process. `shared` keeps all slices in one process.
+    placement: `auto` starts the slices in one process, splits them or adds workers when it stays busy, and merges them
+    again when they stay quiet. With a size above 1 in `layers`, `ray.address` or `store.url`, it is the same as
+    `separate`, which gives each slice its own process until you scale by workers. `shared` keeps all slices in one
+    process.
     busy_cores: The shared process is busy while it uses at least this much of one core. Separate processes are quiet
     while they use less than half of this in total.
-    split_after_s: How long the shared process must be busy before it is split.
+    split_after_s: How long the shared process must be busy before it is split or workers are added.
     merge_after_s: How long the separate processes must be quiet before they are merged.
     """
 

@@ -284,7 +284,9 @@ class Parts:
         departure.with_sessions(self.session_sender)
         sender = ConnectionSender(clock, membership, counters, channel, departure, release, folds.lifetimes, watermarks)
         self.connection_sender, departure.has_duties = sender, lambda: wills.is_busy or bool(sender.moves)
-        self.client_moves = ClientMoves(clock, membership, table, out, journal, divisions, departure, release, sender)
+        self.client_moves = ClientMoves(
+            clock, membership, table, channel, journal, divisions, departure, release, sender
+        )
         self.shedding = Shedding(clock, table, out, self.client_moves)
         self.session_receiver = SessionReceiver(
             clock=clock,

@@ -38,6 +38,7 @@ from cluster.messages import (
     CutDone,
     Definitions,
     Deliver,
+    DivertClients,
     Drain,
     EpochEnd,
     EpochEnded,
@@ -80,7 +81,7 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.messages.conditions import DividePart
-from cluster.messages.handover import AboutOffer, OfferClient
+from cluster.messages.handover import AboutOffer, ExpectClients, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
 from cluster.messages.rebalancing import ChooseClients, MeasureLoad, ShedClients
@@ -333,6 +334,9 @@ class PeerMessages:
                 self._arrivals.offered(sender, content)
             case AboutOffer():
                 parts.connection_sender.received(content)
+            case ExpectClients(slot, addresses):
+                if self._membership.is_beside(slot):
+                    self._out.append(DivertClients(slot, addresses))
             case HandFolds():
                 parts.fold_moves.receive(sender, content)
             case FoldsTaken():

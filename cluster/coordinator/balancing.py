@@ -60,6 +60,6 @@ class Balancing:
     def _is_calm(self) -> bool:
         """Return whether nothing else is changing, and no slice is on a machine that is quiet or being drained."""
         shared = self._shared
-        if not self._operations.is_idle:
+        if not self._operations.is_settled:  # the barriers of moving clients must not keep a new machine waiting
             return False
         return all(record.node in self._usable for record in shared.records.values() if record.node)

@@ -172,7 +172,7 @@ class Coordinator:
         self._splitting = Splitting(shared, config, operations, scaling) if sharing.placement == "auto" else None
         self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
-        self._rebalancing = Rebalancing(shared, config, operations, scaling.budgets)
+        self._rebalancing = Rebalancing(shared, config, operations, scaling)
         self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)

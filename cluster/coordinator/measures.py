@@ -26,7 +26,9 @@ class ClusterMeasures:
                 record = shared.records.get(member.peer)
                 incarnation, measured = (0, None) if record is None else (record.incarnation, record.measured)
                 sharing = 1 if record is None else len(shared.in_process_of(member.peer))
-                slices[member.peer] = Slice(incarnation, measured, member.host, sharing)
+                slices[member.peer] = Slice(
+                    incarnation, measured, member.host, sharing, record.process if record else ""
+                )
         return Observed(
             shared.now_ms,
             0 if view is None else view.epoch,

@@ -9,10 +9,14 @@ A *round* has three phases. In each, the coordinator waits for all replies (`con
 A *run* repeats rounds until the load is even, because a saturated giver shows its demand only once it is relieved. A
 run starts after growth, on request, or when one connection point stays overloaded. Between runs, only the first phase
 repeats. Nothing is persisted: after an operation, a recovery or a takeover, the load is measured again.
+
+Each machine is levelled by itself, and load crosses machines only if their means differ. Such moves disconnect MQTT
+clients, and a load balancer decides where they return, so the moves within a machine must not depend on them.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
 from collections.abc import Callable, Mapping
 from statistics import fmean
@@ -21,9 +25,11 @@ from typing import Any
 import msgspec
 
 from cluster.config import Config
-from cluster.coordinator.budgets import QUOTAS, RULES, Budgets
+from cluster.coordinator.budgets import QUOTAS, RULES
 from cluster.coordinator.operations import Operations
+from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.target import TargetError
 from cluster.health import NEAR_PERCENT
 from cluster.helpers.quantities import plural
 from cluster.messages import CONNECTION_POINT, Log, Peer, Report, Send
@@ -48,6 +54,9 @@ STUCK_MS = 60_000
 PAUSES_S = (15, 60, 300, 1800, 3600)
 """The pauses after successive runs that have failed."""
 REQUESTS_KEPT = 32
+OVERLOADED, BUSY_MS, REPLACE_EVERY_MS = 0.7, 30_000, 3_600_000
+"""A connection point is replaced only at this busy share, after this time above BUSY_MIN, and this rarely."""
+FIXED = "MQTT subscribers with clean sessions over TLS or WebSocket"
 
 
 def plan_shares(
@@ -76,10 +85,24 @@ def plan_shares(
         loads[taker] += amount
 
 
+def plan_between(
+    machines: list[tuple[int, ...]], measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], *limits: float
+) -> dict[int, list[Share]]:
+    """Return what `plan_shares` would plan if each machine's slots were level already."""
+    level, level_busy, hot = {}, {}, hot_slots(measured)
+    for slots in filter(None, (set(one).difference(hot) for one in machines)):
+        load, noise = fmean(measured[slot].load for slot in slots), fmean(measured[slot].noise for slot in slots)
+        level |= dict.fromkeys(slots, LoadMeasured(0, 0, load, 0, noise / len(slots) ** 0.5))
+        level_busy |= dict.fromkeys(slots, fmean(busy[slot] for slot in slots))
+    return plan_shares(level, level_busy, *limits)
+
+
 def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
-    """Return the slots that one client overloads by itself, and that would gain little from losing the others."""
+    """Return the slots that one client or the fixed ones overload, and that would gain little from losing the others."""
     mean = fmean(one.load for one in measured.values())
-    return [slot for slot, one in measured.items() if one.hottest > max(EVEN * mean, 0.8 * one.load)]
+    return [
+        slot for slot, one in measured.items() if max(one.hottest, 0.9 * one.fixed) > max(EVEN * mean, 0.8 * one.load)
+    ]
 
 
 class RebalanceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -92,11 +115,12 @@ class RebalanceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Rebalancing:
     """Decides when clients move between the connection points that stay, and how many."""
 
-    def __init__(self, shared: SharedState, config: Config, operations: Operations, budgets: Budgets) -> None:
+    def __init__(self, shared: SharedState, config: Config, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
         self._settings = config.rebalancing
         self._operations = operations
-        self._budgets = budgets
+        self._scaling, self._budgets = scaling, scaling.budgets
+        self._has_own_ports = not config.client_port.is_shared
         self._slots: tuple[int, ...] = ()
         self._requests: dict[RebalanceRequest, dict[str, Any] | None] = {}
         """The latest requests of operators, each with its result once it has one."""
@@ -109,8 +133,11 @@ class Rebalancing:
         self._reports: dict[Peer, Report | None] = {}
         """The metric reports at the start of the measured interval."""
         self._chosen: dict[int, ClientsChosen] = {}
-        self._expected: dict[int, tuple[int, int]] = {}
-        """The number of sessions before the last round that moved any, and its planned change, by slot."""
+        self._expected: dict[tuple[int, ...], tuple[int, int]] = {}
+        """The number of sessions before the last round that moved any, and its planned change, by machine or slot."""
+        self._busy_since_ms: dict[int, int] = {}
+        self._replace_ms = self._cross_ms = 0
+        """When a connection point may be replaced again, and when clients may change machines again."""
         self._overloaded: Counter[int] = Counter()
         self._is_running = self._is_lopsided = self._was_uneven = False
         self._rounds = self._moved = self._reconnects = self._failures = self._resume_ms = 0
@@ -118,7 +145,7 @@ class Rebalancing:
     @property
     def is_filling(self) -> bool:
         """Whether a run is about to relieve the busiest connection point substantially."""
-        return self._is_running and self._is_lopsided
+        return self._is_running and self._is_lopsided and (self._rounds > 0 or not self._was_uneven)
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Start or follow an operator's request. See `Admin.rebalance` for the result."""
@@ -128,7 +155,7 @@ class Rebalancing:
                 self._restart()
                 self._measured = {}
             if not request.plan and not self._is_running:
-                self._is_running, self._expected = True, {}
+                self._is_running, self._expected, self._cross_ms = True, {}, 0
             self._requests = dict([*self._requests.items(), (request, None)][-REQUESTS_KEPT:])
         waits = "" if self._may_move() else "waiting for an operation or a recovery to end"
         return self._requests[request] or self._document("running", waits)
@@ -153,7 +180,8 @@ class Rebalancing:
         slots = tuple(shared.in_force.connection_points)
         if slots != self._slots:
             former, self._slots, self._measured = self._slots, slots, {}
-            self._rounds = self._failures = self._resume_ms = 0
+            self._rounds = self._failures = self._resume_ms = self._cross_ms = 0
+            self._was_uneven = False
             self._restart()
             if former and set(slots) - set(former) and self._is_watching():
                 self._is_running = self._is_lopsided = True
@@ -211,6 +239,8 @@ class Rebalancing:
         """Take a measurement only to discard it, because it covers moves or an unknown time."""
         if self._is_attentive() or self._is_watching():
             self._measure(self._await_interval)
+        else:
+            self._busy_since_ms = {}
 
     def _await_interval(self) -> None:
         self._reports = {peer: record.measured for peer, record in self._shared.records.items()}
@@ -218,10 +248,56 @@ class Rebalancing:
         watch_ms = max(WATCH_INTERVAL_MS, *(one.sessions // 2 for one in self._measured.values()))
         self._after(RUN_INTERVAL_MS if self._is_attentive() else watch_ms, self._measure)
 
+    def _machines(self) -> list[tuple[int, ...]]:
+        hosts = {one.slot: one.host for one in self._shared.in_force.members if one.layer == CONNECTION_POINT}
+        return [tuple(slot for slot in self._slots if hosts[slot] == host) for host in sorted(set(hosts.values()))]
+
+    def _shares(self, busy: Mapping[int, float], tolerance: float, deviations: float = 2) -> dict[int, list[Share]]:
+        measured, machines, shares = self._measured, self._machines(), {}
+        if self._shared.now_ms >= self._cross_ms:  # these shares come first, because fewer clients can fill them
+            shares = plan_between(machines, measured, busy, max(tolerance, UNEVEN), deviations)
+        if len(machines) > 1 and plan_shares(measured, busy, tolerance, deviations) and tolerance <= UNEVEN:
+            tolerance = EVEN  # or the tolerances between and within machines would add up
+        for slots in machines:
+            for giver, some in plan_shares({one: measured[one] for one in slots}, busy, tolerance, deviations).items():
+                shares.setdefault(giver, []).extend(some)
+        return shares
+
+    def _replace_overloaded(self, busy: Mapping[int, float]) -> bool:
+        """Replace a connection point that fixed clients overload, so that they spread. Return whether that began."""
+        now_ms, mean = self._shared.now_ms, fmean(one.load for one in self._measured.values())
+        self._busy_since_ms = {slot: self._busy_since_ms.get(slot, now_ms) for slot in busy if busy[slot] >= BUSY_MIN}
+        if now_ms < self._replace_ms or min(busy.values()) >= BUSY_MIN or not self._is_watching():
+            return False
+        for slot, since_ms in self._busy_since_ms.items():
+            one, closes_port = self._measured[slot], slot > 0 and self._has_own_ports
+            would_spread = min(one.fixed, one.load - one.hottest) > LOPSIDED * mean
+            if would_spread and busy[slot] >= OVERLOADED and now_ms - since_ms >= BUSY_MS and not closes_port:
+                with contextlib.suppress(TargetError):  # the run then ends as uneven, and names the clients
+                    number = self._scaling.relocate(Peer(CONNECTION_POINT, slot))
+                    self._replace_ms = now_ms + REPLACE_EVERY_MS
+                    cause = f"{FIXED} overload it, and spread only by reconnecting"
+                    self._shared.out.append(Log(f"replacing connection_point {slot} (operation {number}): {cause}"))
+                    return True
+        return False
+
+    def _obstacle(self) -> str:
+        """Return why the load is uneven although no move is planned, or ""."""
+        for slot in hot_slots(self._measured):
+            one = self._measured[slot]
+            cause = "one client causes" if one.hottest > 0.8 * one.load else f"{FIXED}, which must not move, cause"
+            return f"{cause} most of the load of connection_point {slot}"
+        is_paused = self._shared.now_ms < self._cross_ms
+        return "moves between machines pause, because the last ones had no effect" if is_paused else ""
+
     def _plan(self, *, is_confirmed: bool = False) -> None:
         measured, busy = self._measured, {slot: self._busy(slot) for slot in self._slots}
-        shares = plan_shares(measured, busy, EVEN if self._rounds else UNEVEN)
-        self._is_lopsided = bool(plan_shares(measured, busy, LOPSIDED))
+        if self._replace_overloaded(busy):
+            self._restart()
+            return
+        shares = self._shares(busy, EVEN if self._rounds else UNEVEN)
+        self._is_lopsided = bool(self._shares(busy, LOPSIDED))
+        is_confirmed |= max(busy.values()) > 0.95 and min(busy.values()) < BUSY_MIN  # a backlog grows meanwhile
         if not self._is_attentive():
             self._overloaded = Counter({slot: self._overloaded[slot] + 1 for slot in shares})
             if not self._is_watching():
@@ -231,11 +307,11 @@ class Rebalancing:
                 self._await_interval()
                 return
             self._is_running = True
-        elif shares and not is_confirmed and not plan_shares(measured, busy, EVEN, CERTAIN):
+        elif shares and not is_confirmed and not self._shares(busy, EVEN, CERTAIN):
             self._after(CONFIRM_MS, lambda: self._measure(lambda: self._plan(is_confirmed=True)))
             return
-        if not shares and (hot := hot_slots(measured)):
-            self._end("uneven", f"one client causes most of the load of connection_point {hot[0]}")
+        if not shares and (obstacle := self._obstacle()):
+            self._end("uneven", obstacle)
         elif not shares:
             self._end("even")
         elif self._rounds >= ROUNDS_MAX:
@@ -247,9 +323,12 @@ class Rebalancing:
                 self._ask(slot, ChooseClients(self._number, some, full))
 
     def _was_undone(self) -> bool:
-        """Return whether no connection point shows even a third of the last round's change in sessions."""
-        shown = [(self._measured[slot].sessions - before) / change for slot, (before, change) in self._expected.items()]
-        return max(shown, default=1) < 1 / 3
+        """Return whether no machine or slot shows even a fifth of the last round's change in sessions."""
+        shown = [(self._sessions(slots) - before) / change for slots, (before, change) in self._expected.items()]
+        return max(shown, default=1) < 1 / 5
+
+    def _sessions(self, slots: tuple[int, ...]) -> int:
+        return sum(self._measured[slot].sessions for slot in slots)
 
     def _begin_moves(self) -> None:
         refusal = self._drop_refused()
@@ -267,10 +346,17 @@ class Rebalancing:
             self._restart()
             return
         if self._was_undone():
-            self._fail("the moves had no effect; they were abandoned, or a load balancer sent the clients back")
+            reason = "the moves had no effect; they were abandoned, or a load balancer sent the clients back"
+            if self._expected.keys() <= set(self._machines()):
+                self._cross_ms = self._pause("rebalancing between machines", reason)
+                self._restart()
+            else:
+                self._fail(reason)
             return
         self._rounds += 1
-        self._expected = {slot: (self._measured[slot].sessions, change) for slot, change in changes.items() if change}
+        net = {slots: change for slots in self._machines() if (change := sum(changes[slot] for slot in slots))}
+        net = net or {(slot,): change for slot, change in changes.items() if change}
+        self._expected = {slots: (self._sessions(slots), change) for slots, change in net.items()}
         self._shed()
 
     def _drop_refused(self) -> str:
@@ -304,13 +390,18 @@ class Rebalancing:
             self._ask(giver, ShedClients(self._number, taker, "" if join is None else join.client_address, count))
             self._due_ms += 1000 * count // pace
 
-    def _fail(self, reason: str) -> None:
+    def _pause(self, what: str, reason: str) -> int:
+        """Count and log a failure, and return when to try again."""
         now_ms = self._shared.now_ms
-        if now_ms - self._resume_ms > 1000 * PAUSES_S[-1]:
+        if now_ms - max(self._resume_ms, self._cross_ms) > 1000 * PAUSES_S[-1]:
             self._failures = 0
         pause_s = PAUSES_S[min(self._failures, len(PAUSES_S) - 1)]
-        self._failures, self._resume_ms = self._failures + 1, now_ms + 1000 * pause_s
-        self._shared.out.append(Log(f"rebalancing pauses for {pause_s} s: {reason}"))
+        self._failures += 1
+        self._shared.out.append(Log(f"{what} pauses for {pause_s} s: {reason}"))
+        return now_ms + 1000 * pause_s
+
+    def _fail(self, reason: str) -> None:
+        self._resume_ms = self._pause("rebalancing", reason)
         self._expected, self._was_uneven = {}, True
         self._end("uneven", reason)
 
@@ -320,7 +411,8 @@ class Rebalancing:
         result = self._document(state, reason)
         self._requests = {request: known or result for request, known in self._requests.items()}
         if self._moved:
-            self._shared.out.append(Log(f"rebalancing moved {plural(self._moved, 'client')}; the load is {state}"))
+            line = f"rebalancing moved {plural(self._moved, 'client')}; the load is {state}"
+            self._shared.out.append(Log(line, is_routine=True))
         if reason and not self._was_uneven:
             self._shared.out.append(Log(f"the load stays uneven: {reason}"))
         self._was_uneven = bool(reason)

@@ -109,4 +109,11 @@ class AboutOffer(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     is_held: bool
 
 
+class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=34, gc=False):
+    """MQTT clients with these IP addresses are about to reconnect, and should reach the connection point `slot`."""
+
+    slot: int
+    addresses: list[str]
+
+
 AboutSession = HandFolds | FoldsTaken | BringSession | HandSession | AboutHandover | KeepSession

@@ -54,10 +54,10 @@ class PassClient(NamedTuple):
 
 
 class DivertClients(NamedTuple):
-    """Pass the next `sockets` new MQTT sockets to a connection point on this machine, if they come soon."""
+    """Pass a new MQTT socket from each IP address to a connection point on this machine, if it comes soon."""
 
     slot: int
-    sockets: int
+    addresses: list[str]
 
 
 class PauseClient(NamedTuple):
@@ -91,6 +91,8 @@ class Log(NamedTuple):
     """Write a line to the operator's log."""
 
     text: str
+    is_routine: bool = False
+    """Whether the line is information instead of a warning."""
 
 
 class ServeClients(NamedTuple):

@@ -26,6 +26,8 @@ class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
     """The load of the busiest session."""
     noise: float
     """The standard deviation of `load` if messages arrive at random times."""
+    fixed: float = 0
+    """The load of the clean MQTT subscribers whose sockets cannot be passed. They move only if this slice leaves."""
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -7,7 +7,7 @@ import msgspec
 from cluster.messages.base import Message
 from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
-from cluster.messages.handover import AboutOffer, AboutSession, OfferClient
+from cluster.messages.handover import AboutOffer, AboutSession, ExpectClients, OfferClient
 from cluster.messages.interest import AboutInterest
 from cluster.messages.valid import AboutValid
 
@@ -59,6 +59,7 @@ Relayed = (
     | BirthsDeclared
     | OfferClient
     | AboutOffer
+    | ExpectClients
 )
 
 

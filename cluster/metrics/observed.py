@@ -20,6 +20,8 @@ class Slice:
     host: str = ""
     in_process: int = 1
     """The number of slices in its process. Each reports the CPU time and the memory of the whole process."""
+    process: str = ""
+    """The name of its process, if that is shared."""
 
 
 @dataclass(frozen=True, slots=True)

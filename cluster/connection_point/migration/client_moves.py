@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.connection_sender import ConnectionSender, is_live
@@ -19,9 +20,8 @@ from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import DivertClients
+from cluster.messages import ExpectClients
 
 UNNOTICED, RESUMES, RECONNECTS = range(3)
 """What a move means to a client: nothing, a reconnect to its session, or a reconnect without one."""
@@ -42,7 +42,7 @@ class ClientMoves:
         clock: Clock,
         membership: Membership,
         table: ClientTable,
-        out: Output,
+        channel: PeerChannel,
         journal: Journal,
         divisions: Divisions,
         departure: ClientDeparture,
@@ -52,7 +52,7 @@ class ClientMoves:
         self._clock = clock
         self._membership = membership
         self._table = table
-        self._out = out
+        self._channel = channel
         self._journal = journal
         self._divisions = divisions
         self._departure = departure
@@ -100,22 +100,31 @@ class ClientMoves:
             return None
         return RESUMES if durable is not None else None if session.subscriptions.held else RECONNECTS
 
+    def is_fixed(self, session: Session) -> bool:
+        """Return whether a session counts towards `LoadMeasured.fixed`."""
+        if session.durable is not None or session.connection is None or not session.subscriptions.held:
+            return False
+        connection = self._table.connections.get(session.connection)
+        return connection is not None and connection.is_mqtt and not (connection.is_passable or connection.is_pinned)
+
     def move(self, sessions: Sequence[Session], slot: int, address: str) -> None:
         """Start moving sessions that have a `disruption`. `address` is where SDK clients reach the taker, or ""."""
-        returning = 0
+        returning = []
         for session in sessions:
             connection = self._connection(session)
             if connection is not None and self.disruption(session, slot) != UNNOTICED:
                 self._disconnected[session.client_id] = self._clock.now_ms
-                returning += 1
+                returning.append(connection.address)
             if connection is None or session.durable is not None:
                 self._durable.move(session, slot)
             elif connection.is_mqtt:
                 self._clean.begin(connection, session, slot)
             elif address:
                 self._departure.ask(session, address)
-        if returning and self._membership.is_beside(slot):
-            self._out.append(DivertClients(slot, returning))
+        # The kernel gives a new socket to any connection point, and the session would follow it there.
+        for other in (self._membership.slot, *self._membership.others) if returning else ():
+            if other != slot:
+                self._channel.send(other, ExpectClients(slot, returning))
 
     def follow_sockets(self, forwarded: Iterable[Connection]) -> None:
         """Move the sessions of forwarded MQTT clients to their sockets, because forwarding nearly doubles the work."""

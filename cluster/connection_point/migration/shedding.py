@@ -83,16 +83,18 @@ class Shedding:
 
     def _measure(self, request: MeasureLoad) -> Iterator[None]:
         sessions = list(self._sessions.values())
-        samples, self._keys, self._chosen = np.zeros((len(sessions), 2)), [], {}
+        samples, self._keys, self._chosen = np.zeros((len(sessions), 3)), [], {}
         for first in range(0, len(sessions), PER_TICK):
             if first:
                 yield
             some = sessions[first : first + PER_TICK]
-            samples[first : first + PER_TICK] = [_sample(one, self._clock.now_ms) for one in some]
+            samples[first : first + PER_TICK, :2] = [_sample(one, self._clock.now_ms) for one in some]
+            samples[first : first + PER_TICK, 2] = [self._moves.is_fixed(one) for one in some]
             self._keys += [one.key for one in some]
         loads = self._loads = samples[:, 0]
-        noise = math.sqrt(samples[:, 1].sum())
-        self._reply(LoadMeasured(request.number, len(loads), float(loads.sum()), float(loads.max(initial=0)), noise))
+        hottest, noise = float(loads.max(initial=0)), math.sqrt(samples[:, 1].sum())
+        fixed = float((loads * samples[:, 2]).sum())
+        self._reply(LoadMeasured(request.number, len(loads), float(loads.sum()), hottest, noise, fixed))
 
     def _choose(self, request: ChooseClients) -> Iterator[None]:
         order, reconnects = np.argsort(-self._loads, kind="stable"), 0

@@ -230,7 +230,7 @@ class Network:
             elif type(one) is m.PassClient:
                 self._pass(peer, one)
             elif type(one) is m.DivertClients:
-                self._diverted[peer] = [peer._replace(slot=one.slot)] * one.sockets
+                self._diverted[peer] = [peer._replace(slot=one.slot)] * len(one.addresses)
             elif type(one) is m.Store:
                 for callback in self.on_store:
                     callback(peer, one.writes)

@@ -24,6 +24,7 @@ from cluster.messages import (
     MATCHER,
     ClientsMoved,
     Heartbeat,
+    Join,
     Log,
     OperatorRequest,
     Peer,
@@ -54,21 +55,32 @@ class Point:
     def disruption(self, session, _slot):
         return self.model.disruptions[session.key]
 
+    def is_fixed(self, session):
+        return self.model.disruptions[session.key] is None
+
     def move(self, sessions, slot, _address):
         self.model.moved += [one.key for one in sessions]
-        for one in sessions if not self.model.has_affinity else ():
+        is_beside = self.model.hosts[slot] == self.model.hosts[self.model.points.index(self)]
+        for one in sessions if is_beside and not self.model.has_affinity else ():
             self.model.points[slot].table.sessions[one.key] = self.table.sessions.pop(one.key)
 
 
 class Model(Control):
-    """Each connection point carries `capacity` messages a second, and slows all its clients alike beyond that."""
+    """Each connection point carries `capacity` messages a second, and slows all its clients alike beyond that.
 
-    def __init__(self, size=2, capacity=1e9, **settings):
+    `hosts` has a letter for each slot. A client that should change its host comes back.
+    """
+
+    def __init__(self, size=2, capacity=1e9, hosts=10 * "a", **settings):
+        self.hosts = hosts
         self.points = [Point(self) for _ in range(10)]
         self.rates, self.disruptions, self.moved = [], [], []
         self.capacity, self.has_affinity, self._ids = capacity, False, itertools.count()
         super().__init__(Config(layers=Layers(connection_points=size), rebalancing=RebalancingSettings(**settings)))
         self.serve()
+
+    def join(self, peer):
+        return self.say(peer, Join(self.running[peer], self.hosts[peer.slot], 4000 + peer.slot, "door", 99))
 
     def add(self, count, rate=0.0, slot=0, disruption=UNNOTICED, *, is_mqtt=True):
         keys = range(len(self.rates), len(self.rates) + count)
@@ -257,6 +269,51 @@ def test_the_least_disruption_comes_first():
     assert model.rebalance()["moved"] == 12
     assert model.moved[:8] == list(unnoticed)
     assert not set(model.moved) & set(fixed)
+
+
+def test_each_machine_is_levelled_although_no_client_can_change_machines():
+    model = Model(4, hosts="abab")
+    model.add(40, 10)
+    model.add(8, 10, slot=1)
+    assert "between machines" in model.rebalance()["reason"]
+    assert model.counts() == [20, 4, 20, 4]
+
+
+def test_no_client_changes_machines_while_their_means_are_even():
+    model = Model(4, hosts="abba")
+    model.add(20, 10)
+    model.add(20, 10, slot=1)
+    assert [(one["from"], one["to"]) for one in model.rebalance(plan=True)["moves"]] == [(0, 3), (1, 2)]
+
+
+def test_fixed_clients_are_named_and_leave_no_other_connection_point_idle():
+    model = Model(3)
+    model.add(40, 10, disruption=None)
+    model.add(16, 10, slot=1)
+    assert "clean sessions over TLS" in model.rebalance()["reason"]
+    assert model.counts() == [40, 8, 8]
+
+
+@pytest.mark.full(after=1)
+@pytest.mark.parametrize(
+    ("clients", "load", "slot", "automatic", "is_replaced"),
+    [
+        (10, 900, 0, True, True),
+        (10, 600, 0, True, False),
+        (1, 900, 0, True, False),
+        (10, 900, 1, True, False),
+        (10, 900, 0, False, False),
+    ],
+    ids=["overloaded", "copes", "one client", "own port", "manual"],
+)
+def test_a_connection_point_that_fixed_clients_overload_is_replaced(clients, load, slot, automatic, is_replaced):
+    model = Model(capacity=1000, automatic=automatic)
+    model.add(clients, load / clients, slot, disruption=None)
+    model.run(25)
+    assert not model.command("transitions")["operations"]
+    model.run(25)
+    wanted = [one["wanted"][CONNECTION_POINT] for one in model.command("transitions")["operations"]]
+    assert wanted == is_replaced * [[1, 2]]
 
 
 def test_batched_messages_weigh_less():

@@ -116,7 +116,7 @@ async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(
 @conversation
 async def test_diverted_devices_reach_the_taker():
     async with shared_cluster() as cluster:
-        cluster.shells[Peer(CONNECTION_POINT, 0)].perform([DivertClients(1, 12)])
+        cluster.shells[Peer(CONNECTION_POINT, 0)].perform([DivertClients(1, 12 * ["127.0.0.1"])])
         for number in range(12):
             await device_of(cluster, f"device-{number}")
         await until(lambda: cluster.point(1).gauges()["sessions"] == 12)
