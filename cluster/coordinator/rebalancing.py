@@ -98,7 +98,7 @@ def plan_between(
 
 
 def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
-    """Return the slots that one client or the fixed ones overload, and that would gain little from losing the others."""
+    """Return the slots that one client or the fixed ones overload, and that would gain little from any move."""
     mean = fmean(one.load for one in measured.values())
     return [
         slot for slot, one in measured.items() if max(one.hottest, 0.9 * one.fixed) > max(EVEN * mean, 0.8 * one.load)
@@ -291,7 +291,7 @@ class Rebalancing:
         return "moves between machines pause, because the last ones had no effect" if is_paused else ""
 
     def _plan(self, *, is_confirmed: bool = False) -> None:
-        measured, busy = self._measured, {slot: self._busy(slot) for slot in self._slots}
+        busy = {slot: self._busy(slot) for slot in self._slots}
         if self._replace_overloaded(busy):
             self._restart()
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.messages import COORDINATOR_PEER, Publications, Received, Send, TakeoverBarrier
+from cluster.messages import COORDINATOR_PEER, Publications, Received, Relay, Send, TakeoverBarrier
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
 from tests.support.mqtt.site import PERSISTENT, Firmware, Site
 from tests.support.mqtt.steps import send_and_sleep
