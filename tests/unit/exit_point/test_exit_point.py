@@ -268,6 +268,7 @@ def test_any_interleaving_of_two_ways_delivers_each_once_and_in_order(seed: int)
         bench.join(message, matcher)
         if rng.random() < 0.3:
             bench.feed(Drained())
+    bench.feed(Drained())
     tokens = bench.tokens()
     rows = bench.handed()
     assert [row[3] for row in rows] == [number for number in range(1, count + 1) if matching[number]]
