@@ -220,6 +220,13 @@ class Clients:
         if self._readiness is not None:
             self._readiness.set_state(READY)
 
+    def expect(self, slot: int, addresses: list[str]) -> None:
+        """Lead reconnecting clients to this machine, and then to the connection point `slot`."""
+        if self._readiness is not None:
+            self._readiness.attract()
+        if self.moving is not None:
+            self.moving.divert(slot, addresses)
+
     def suspend(self, reason: str) -> None:
         """Stop listening on the shared ports until the next `open`. Connected clients stay."""
         if self._readiness is not None:

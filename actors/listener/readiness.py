@@ -28,6 +28,8 @@ from actors.listener.siblings import Siblings
 READY, STARTING, LEAVING = "ready", "starting", "leaving"
 GRACEFUL = b"leaving=404"
 """The query that changes the status of a leaving machine to 404. HAProxy then keeps the machine's connections open."""
+EXPECTING, EXPECT_S = "expecting", 5.0
+"""A machine that expects moving clients reports a higher weight for this long, in reply to HAProxy's agent check."""
 REQUEST_BYTES = 8192
 REQUEST_S = 2.0
 REQUESTS_MAX = 256
@@ -43,6 +45,7 @@ class Readiness:
         self._address = ""
         self._state = STARTING
         self._announcement: socket.socket | None = None
+        self._expecting: list[socket.socket] = []
         self._thread: threading.Thread | None = None
         self._closed: Future[None] = Future()
         self._pending: dict[asyncio.Timeout, None] = {}
@@ -76,7 +79,15 @@ class Readiness:
         if former is not None:
             former.close()
 
+    def attract(self) -> None:
+        """Ask the load balancer to prefer this machine for a while."""
+        with contextlib.suppress(OSError):  # out of descriptors, so more clients are not welcome
+            self._expecting.append(self._siblings.announce(f"{self._address} {EXPECTING}"))
+            asyncio.get_running_loop().call_later(EXPECT_S, lambda: self._expecting.pop(0).close())
+
     def close(self) -> None:
+        for announcement in self._expecting:
+            announcement.close()
         if self._thread is not None and not self._closed.done():
             self._closed.set_result(None)
             self._thread.join()
@@ -91,6 +102,8 @@ class Readiness:
 
     def _response(self, request: bytes) -> bytes:
         method, target, *_ = *request.partition(b"\n")[0].split(), b"", b""
+        if method == b"WEIGHT":  # moderate, because other clients that connect meanwhile are attracted too
+            return b"500%\n" if self._siblings.is_announced(f"{self._address} {EXPECTING}") else b"100%\n"
         path, _, query = target.partition(b"?")
         if path != b"/ready" or query not in (b"", GRACEFUL):
             status, text = HTTPStatus.BAD_REQUEST, "this port answers only /ready"

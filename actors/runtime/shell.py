@@ -437,8 +437,7 @@ class Shell:
             case PassClient():
                 self.clients.pass_on(instruction)
             case DivertClients(slot, addresses):
-                if self.clients.moving is not None:
-                    self.clients.moving.divert(slot, addresses)
+                self.clients.expect(slot, addresses)
             case PauseClient(connection):
                 self.clients.pause(connection)
             case ResumeClient(connection):

@@ -48,6 +48,8 @@ PATIENCE = 3
 """The number of successive measurements in which a connection point must be overloaded to start a run."""
 RECONNECT_MS = 8000
 """The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
+ANNOUNCE_MS = 1500
+"""The time for a load balancer to notice which machines expect clients (`actors/listener/readiness.py`)."""
 BATCH_MAX = 250
 ROUNDS_MAX = 8
 STUCK_MS = 60_000
@@ -357,7 +359,7 @@ class Rebalancing:
         net = {slots: change for slots in self._machines() if (change := sum(changes[slot] for slot in slots))}
         net = net or {(slot,): change for slot, change in changes.items() if change}
         self._expected = {slots: (self._sessions(slots), change) for slots, change in net.items()}
-        self._shed()
+        self._after(ANNOUNCE_MS if self._reconnects and len(self._machines()) > 1 else 0, self._shed)
 
     def _drop_refused(self) -> str:
         """Cancel the moves to each taker whose budgets have no space for the next batches. Return a reason, or ""."""

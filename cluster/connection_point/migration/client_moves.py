@@ -121,10 +121,13 @@ class ClientMoves:
                 self._clean.begin(connection, session, slot)
             elif address:
                 self._departure.ask(session, address)
-        # The kernel gives a new socket to any connection point, and the session would follow it there.
-        for other in (self._membership.slot, *self._membership.others) if returning else ():
-            if other != slot:
-                self._channel.send(other, ExpectClients(slot, returning))
+        if returning:
+            self.announce(slot, returning)
+
+    def announce(self, slot: int, addresses: list[str]) -> None:
+        """Announce reconnects. Otherwise a socket would reach any connection point, and its session would follow."""
+        for other in (self._membership.slot, *self._membership.others):
+            self._channel.send(other, ExpectClients(slot, [] if other == slot else addresses))
 
     def follow_sockets(self, forwarded: Iterable[Connection]) -> None:
         """Move the sessions of forwarded MQTT clients to their sockets, because forwarding nearly doubles the work."""

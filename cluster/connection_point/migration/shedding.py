@@ -103,6 +103,8 @@ class Shedding:
             if chosen:
                 self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
                 reconnects += sum(map(bool, chosen.values()))
+                if any(chosen.values()):  # a load balancer needs time to notice
+                    self._moves.announce(share.taker, [])
                 order = order[~np.isin(order, list(chosen))]
         self._reply(ClientsChosen(request.number, self._waiting(), reconnects))
 

@@ -55,6 +55,9 @@ class Point:
     def disruption(self, session, _slot):
         return self.model.disruptions[session.key]
 
+    def announce(self, _slot, _addresses):
+        pass
+
     def is_fixed(self, session):
         return self.model.disruptions[session.key] is None
 

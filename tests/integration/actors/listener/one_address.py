@@ -101,7 +101,7 @@ def haproxy(config: Config, sdk: int, mqtt: int, folder: Path, *, send: str = "s
         "bind :8883": f"bind {LOOPBACK}:{mqtt}",
         r"10\.0\.0\.(1\d):7400": rf"127.0.0.\1:{config.client_port.port}",
         r"10\.0\.0\.(1\d):8883": rf"127.0.0.\1:{config.mqtt.port}",
-        "check port 7401": f"check port {config.client_port.ready_port}",
+        "port 7401": f"port {config.client_port.ready_port}",
         "maxconn 100000": "maxconn 200",
         "send-proxy-v2": send,
     }.items():

@@ -123,6 +123,23 @@ async def test_diverted_devices_reach_the_taker():
 
 
 @conversation
+async def test_disconnected_devices_return_to_their_taker_through_any_connection_point():
+    async with shared_cluster(1) as cluster:
+        for number in range(12):
+            await device_of(cluster, f"device-{number}")
+        await cluster.admin.scale(connection_points=3)
+        giver = cluster.point(0).parts
+        for connection in giver.table.connections.values():
+            connection.is_passable = False  # as with TLS
+        giver.client_moves.move(list(giver.table.sessions.values()), 2, "")
+        shells = [cluster.shells[Peer(CONNECTION_POINT, slot)] for slot in (0, 1)]
+        await until(lambda: not giver.table.sessions and all(one.clients.moving._diverted for one in shells))
+        for number in range(12):
+            await device_of(cluster, f"device-{number}")
+        assert cluster.point(2).gauges()["sessions"] == 12
+
+
+@conversation
 async def test_a_device_that_is_passed_at_its_login_does_not_count_as_silent():
     async with shared_cluster(1) as cluster:
         await device_of(cluster, **PERSISTENT)

@@ -230,6 +230,23 @@ async def test_haproxy_reports_the_address_of_a_websocket_client_with_tls(send_p
 
 @pytest.mark.full
 @conversation
+async def test_haproxy_prefers_the_machine_that_expects_clients(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.listener.readiness.EXPECT_S", 1000)
+    sdk, mqtt = unused_ports(2)
+    async with shared_cluster(3, apart=True, port={"proxies": [LOOPBACK]}) as cluster:
+        cluster.shells[Peer(CONNECTION_POINT, 2)].clients.expect(2, [])
+        with haproxy(cluster.config, sdk, mqtt, tmp_path):
+            for number in range(90):
+                await Device().connect(mqtt, f"device-{number}")
+                counts = [len(cluster.point(slot).parts.table.sessions) for slot in range(3)]
+                if counts[2] > max(counts[:2]) + 5:
+                    return
+                await asyncio.sleep(0.05)
+            pytest.fail(f"the clients are spread evenly: {counts}")
+
+
+@pytest.mark.full
+@conversation
 async def test_clients_behind_haproxy_lose_nothing_when_connection_points_leave_and_die(tmp_path):
     sdk, mqtt = unused_ports(2)
     url, port = f"kittiwake://{LOOPBACK}:{sdk}", {"proxies": [LOOPBACK], "advertise": f"{LOOPBACK}:{sdk}"}
