@@ -49,6 +49,7 @@ from cluster.messages import (
 from cluster.metrics.measures import Measures
 from cluster.view import View, view_of
 from cluster.view.assignment import group_moves
+from cluster.view.routing import reroutes
 
 DOWNSTREAM = {
     CONNECTION_POINT: ACCESS_POINT,
@@ -194,7 +195,7 @@ class Role:
             for _, source, target in group_moves(before.owners, after.owners):
                 if self.peer.slot in (source, target):
                     slots.update((source, target))
-        elif self.peer.layer == EXIT_POINT and before.exit_points != after.exit_points:
+        elif self.peer.layer == EXIT_POINT and reroutes(before, after, EXIT_POINT):
             slots = {*before.exit_points, *after.exit_points}
         slots.discard(self.peer.slot)
         peers = [Peer(self.peer.layer, slot) for slot in sorted(slots)]

@@ -25,7 +25,7 @@ import msgspec
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer, Relay, Relayed, Send
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer, Relay, Relayed, Send, client_key
 from cluster.view.routing import access_point_of
 
 SEGMENT_BYTES = 32 << 10
@@ -188,4 +188,4 @@ class PeerChannel:
         ends = own, self._incarnation, stream.slot, self._incarnations[stream.slot]
         missing = min(stream.early) - stream.received if stream.early else 0
         relay = Relay(*ends, stream.is_bulk, stream.received, number, *segment, missing)
-        self._out.append(Send(Peer(ACCESS_POINT, access_point_of(view, own)), relay))
+        self._out.append(Send(Peer(ACCESS_POINT, access_point_of(view, client_key(own, 0))), relay))

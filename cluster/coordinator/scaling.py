@@ -210,6 +210,8 @@ class ScaleRequests:
             # Two access points could release one client's buffered subscription changes out of order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")
         slots = wanted.slots[CONNECTION_POINT]
+        if strategy == "stop_swap" and len(shared.view.access_points) > 1 and slots != present.slots[CONNECTION_POINT]:
+            strategy = "waves"  # for the same reason: the clients change their access points
         self._check_ports(slots)
         self._check_leavers(slots, shrinks=len(slots) < len(present.slots[CONNECTION_POINT]))
         return wanted, strategy

@@ -70,7 +70,7 @@ class DetachedPublishers:
     def publish(
         self,
         client_id: str,
-        session_key: int,
+        session_key: int | None,
         permission: Permission,
         publication: DetachedPublication,
         done: Callable[[], None] | None = None,

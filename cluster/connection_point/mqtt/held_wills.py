@@ -91,7 +91,7 @@ class HeldWills:
             del self.held[client_id]
             self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, is_over=True)))
             if isinstance(permission := self._gate.current(login, self._clock.time_us // 1000), Permission):
-                self._publishers.publish(client_id, 0, permission, will)
+                self._publishers.publish(client_id, None, permission, will)
                 self._finished.add((client_id, will.instance))
 
     def _explain_wait(self, client_id: str, since_ms: int) -> None:
