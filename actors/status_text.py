@@ -45,6 +45,11 @@ def use_of(slices: list[MemberStatus]) -> float:
     return min(sum(one.get("measures", {}).get("useful_share") or 0.0 for one in slices), 1.0)
 
 
+def worker_uses(status: ClusterStatus) -> dict[int, float]:
+    """Return the utilisation of each worker by its number."""
+    return {slices[0]["worker"]: use_of(slices) for slices in shared_processes(status) if "worker" in slices[0]}
+
+
 def grid_words(grid: MatcherGrid) -> str:
     """Format the layout of the matchers, for example `2 partitions x 3 copies`."""
     copies = "1 copy" if grid["copies"] == 1 else f"{grid['copies']} copies"

@@ -21,6 +21,7 @@ from actors.status_text import (
     reason_of,
     shared_processes,
     use_of,
+    worker_uses,
 )
 from cluster.helpers.quantities import duration_text, plural, size_text
 from cluster.messages import CONNECTION_POINT, MATCHER
@@ -136,7 +137,12 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
             lines.append([(GAP.join(parts), "")])
     if grid := copied_grid(status):
         lines.append([(f"matchers: {grid_words(grid)}", "")])
-    lines += [[_shared_process(slices, len(status["members"]))] for slices in shared_processes(status)]
+    processes = shared_processes(status)
+    if len(uses := worker_uses(status)) > 1:
+        text = ", ".join(f"{uses[one]:.0%} (#{one})" for one in sorted(uses, key=lambda one: -uses[one]))
+        lines.append([(f"{len(uses)} workers, in use: {text}", _use_style(max(uses.values())))])
+        processes = [slices for slices in processes if "worker" not in slices[0]]
+    lines += [[_shared_process(slices, len(status["members"]))] for slices in processes]
     if loads := sorted(status.get("service_loads", {}).items(), key=lambda one: -one[1]):
         text = ", ".join(f"{name} {load:.0%}" for name, load in loads)
         lines.append([(f"processes that do not scale: {text}", _use_style(loads[0][1]))])
@@ -205,6 +211,8 @@ def _rows(view: TopView) -> list[list[_Row]]:
         partition = member.get("partition")
         if partition is not None and copied_grid(view.status):
             who += f", partition {partition}"
+        if "worker" in member and view.status["workers"] > 1:
+            who += f" (#{member['worker']})"
         row = _Row(layer, who, str(member.get("state")), str(member.get("pid", "-")), measures, partition=partition)
         groups.setdefault(layer, []).append(row)
     return list(groups.values())

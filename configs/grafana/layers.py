@@ -33,10 +33,11 @@ LOAD = Row(
         ),
         Panel(
             "Processes",
-            "The processes that host slices, and each layer's slices that share their process. A split raises the "
-            "number of processes, and a merge lowers it.",
+            "The processes that host slices, the workers among them, and each layer's slices that share their process. "
+            "A worker has one slice of every layer, and its load is the CPU use shown for any of them.",
             (
                 Query(greatest("slice_processes"), "processes"),
+                Query(greatest("workers"), "workers"),
                 Query(greatest("slices_shared", by="layer", of=CHOSEN), "shared: {{layer}}"),
             ),
             unit="none",

@@ -16,7 +16,7 @@ PROPOSALS = Row(
         Panel(
             "Proposals by trigger",
             "Proposed slices before rounding up. The largest proposal wins. Forecasts can only raise it, and cost and"
-            " efficiency limits can only lower it.",
+            " efficiency limits can only lower it. Workers are shown as connection points.",
             (
                 Query(
                     greatest("desired_replicas", by="layer, trigger", of=f'{CHOSEN},trigger!="decision"'),

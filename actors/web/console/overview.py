@@ -15,6 +15,7 @@ from actors.status_text import (
     reason_of,
     shared_processes,
     use_of,
+    worker_uses,
 )
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
 from cluster.health import faults_in, warnings_in
@@ -60,6 +61,8 @@ class LoadSample(NamedTuple):
     grid: MatcherGrid | None = None
     """The matchers' layout: how many partitions of the subscriptions, and how many copies of each."""
     totals: Totals | None = None
+    workers: tuple[float, ...] = ()
+    """The utilisation of each worker."""
 
 
 def sample_of(status: ClusterStatus | None, at_s: float, earlier: Sequence[LoadSample] = ()) -> LoadSample:
@@ -84,6 +87,7 @@ def sample_of(status: ClusterStatus | None, at_s: float, earlier: Sequence[LoadS
         {one["slot"]: one.get("incarnation") for one in status["members"] if one["layer"] == CONNECTION_POINT},
         status.get("matcher_grid"),
         totals_of(status),
+        tuple(worker_uses(status).values()),
     )
 
 
@@ -114,6 +118,7 @@ def cluster_screen(
         "durable_sessions": status["durable_sessions"],
         "books": measures["books"],
         "layers": [_layer(layer, status, rates) for layer in DATA_LAYERS],
+        "workers": sorted(worker_uses(status).items()),
         "service_loads": status.get("service_loads", {}),
         "losses": [{"what": LOSSES[name], "total": count, "recent": recent[name]} for name, count in total.items()],
         "operation": None if status["operation"] is None else _operation(status["operation"]),
@@ -127,20 +132,22 @@ def size_screen(
     entries = [] if explained is None else explained["decisions"]
     reasons = {one["layer"]: one for one in entries[-1]["decision"]["layers"]} if entries else {}
     notable = [one for one in entries if one["decision"]["targets"] or one["decision"]["notes"] or one is entries[-1]]
+
+    def card(layer: str, slices: list[int | None], use: list[float | None]) -> Document:
+        why = {key: reasons.get(layer, {}).get(key, "") for key in ("why_not_more", "why_not_less")}
+        return {"layer": layer, "slices": slices, "use": use, **why}
+
+    counts = [len(one.workers) if one.slices else None for one in samples]
+    workers = card("worker", counts, [max(one.workers, default=None) for one in samples])
     return {
         "times": [round(one.at_s, 1) for one in samples],
         "publications_per_s": [one.publications_per_s for one in samples],
         "notifications_per_s": [one.notifications_per_s for one in samples],
         "layers": [
-            {
-                "layer": layer,
-                "slices": [one.slices.get(layer) for one in samples],
-                "use": [one.use.get(layer) for one in samples],
-                "why_not_more": reasons.get(layer, {}).get("why_not_more", ""),
-                "why_not_less": reasons.get(layer, {}).get("why_not_less", ""),
-            }
+            card(layer, [one.slices.get(layer) for one in samples], [one.use.get(layer) for one in samples])
             for layer in DATA_LAYERS
         ],
+        "workers": workers if "worker" in reasons or any(len(one.workers) > 1 for one in samples) else None,
         "grid": next((one.grid for one in reversed(samples) if one.grid is not None), None),
         "autoscaler": explained and {name: explained[name] for name in ("policy", "mode", "paused", "trouble")},
         "decisions": [_decision(entry) for entry in reversed(notable[-CHANGES_SHOWN:])],
@@ -194,9 +201,9 @@ def _slice_findings(status: ClusterStatus) -> Iterator[Document]:
         use = status["measures"]["layers"][layer]["useful_share_max"] or 0
         if use > OVERLOADED:
             yield {"level": "warn", "text": f"The busiest {words} works {use:.0%} of the time.", "see": "size"}
-    for use in map(use_of, shared_processes(status)):
-        if use > OVERLOADED:
-            yield {"level": "warn", "text": f"The shared process works {use:.0%} of the time.", "see": "size"}
+    if (use := max(map(use_of, shared_processes(status)), default=0)) > OVERLOADED:
+        process = "busiest worker" if status.get("workers", 0) > 1 else "shared process"
+        yield {"level": "warn", "text": f"The {process} works {use:.0%} of the time.", "see": "size"}
 
 
 def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
@@ -236,6 +243,7 @@ def _layer(layer: str, status: ClusterStatus, rates: Rates) -> Document:
             "state": member["state"],
             "partition": member.get("partition"),
             "shared_process": member.get("shared_process"),
+            "worker": member.get("worker"),
             "subscriptions": member.get("counters", {}).get("subscriptions"),
             "clients": member.get("counters", {}).get("sessions"),
             "forwarded": member.get("counters", {}).get("forwarded_clients"),

@@ -25,7 +25,7 @@ export const refresh = () => overview.load();
 export function view() {
   if (!overview.data) return failureView(overview);
   const { publications_per_s, notifications_per_s, delay_ms, books, layers, losses, operation } = overview.data;
-  const { clients, durable_sessions, service_loads } = overview.data;
+  const { clients, durable_sessions, service_loads, workers } = overview.data;
   return html`
     ${failureView(overview)}
     <div class="columns four">
@@ -40,7 +40,8 @@ export function view() {
         <span>back to the subscribers' connection points: ${plural(layers[0].backlog, "message")} in flight</span>
       </p>
     </div>
-    ${servicesView(Object.entries(service_loads))}
+    ${workers.length > 1 ? loadsView("Workers", workers) : nothing}
+    ${loadsView("Processes that do not scale", Object.entries(service_loads))}
     <div class="columns">
       <section class="card stack"><h2>What was lost, and why</h2>${lossesView(losses)}</section>
       <section class="card stack">
@@ -87,7 +88,9 @@ function sliceView(layer, slice) {
     layer === "connection_point" && clients != null && plural(clients, "client"),
     slice.forwarded && `${count(slice.forwarded)} more forwarded`,
     resident_bytes && `${count(resident_bytes / 1e6)} MB`,
-    slice.shared_process && "in the shared process",
+    slice.worker != null && overview.data.workers.length > 1
+      ? `in worker ${slice.worker}`
+      : slice.shared_process && "in the shared process",
   ];
   return html`<li class="slice ${level}">
     <p><b>Slot ${slot}</b> <span>${state === "serving" && use != null ? `${percent(use)} in use` : state}</span></p>
@@ -96,11 +99,11 @@ function sliceView(layer, slice) {
   </li>`;
 }
 
-/** @param {[string, number][]} loads */
-function servicesView(loads) {
+/** @param {string} title @param {[string | number, number][]} loads */
+function loadsView(title, loads) {
   if (!loads.length) return nothing;
   return html`<section class="card stack">
-    <h2>Processes that do not scale</h2>
+    <h2>${title}</h2>
     <table>
       <thead><tr><th>Process</th><th class="number">Share of one core</th></tr></thead>
       <tbody>${loads.map(([name, load]) => html`<tr><td>${name}</td><td class="number">${percent(load)}</td></tr>`)}</tbody>

@@ -22,7 +22,8 @@ export function view() {
     { label: "Publications per second", scale: "rate", values: publications_per_s },
     { label: "Notifications per second", scale: "rate", values: notifications_per_s },
   );
-  const busiest = [...layers].sort((one, other) => total(other.use) - total(one.use))[0];
+  const { workers } = size.data;
+  const busiest = workers?.slices.at(-1) ? workers : [...layers].sort((one, other) => total(other.use) - total(one.use))[0];
   const growth = busiest.layer === "matcher" && grid
     ? `matcher_copies=${grid.copies + 1}`
     : `${busiest.layer}s=${busiest.slices.at(-1) + 1}`;
@@ -32,6 +33,7 @@ export function view() {
       <h2>Load since ${clock(times[0])}</h2>
       ${load}
     </section>
+    ${workers ? layerView(workers) : nothing}
     <div class="columns four wide">${layers.map(layerView)}</div>
     <div class="columns">
       ${autoscaler ? listView("Decisions", decisions.map(decisionView)) : nothing}
@@ -39,7 +41,7 @@ export function view() {
     </div>
     ${autoscaler
       ? commandView("Every stage of a decision", "autoscaler explain")
-      : commandView("Grow the busiest layer", `scale ${growth}`)}`;
+      : commandView(busiest === workers ? "Add a worker" : "Grow the busiest layer", `scale ${growth}`)}`;
 }
 
 /** @param {number[]} values */
@@ -65,12 +67,13 @@ function answerView(autoscaler) {
 /** @param {any} layer */
 function layerView({ layer, slices, use, why_not_more, why_not_less }) {
   const grid = layer === "matcher" ? size.data.grid : null;
-  const isLeftAlone = size.data.decisions.length && !why_not_more && !why_not_less;
+  const isLeftAlone = size.data.decisions.length && !why_not_more && !why_not_less && !size.data.workers?.why_not_more;
+  const label = layer === "worker" ? "Workers" : "Slices";
   const chart = chartView(
-    `Slices: ${course(slices, count)}. Busiest in use: ${course(use, percent)}`,
+    `${label}: ${course(slices, count)}. Busiest in use: ${course(use, percent)}`,
     size.data.times,
     { label: "Busiest in use", scale: "share", values: use },
-    { label: "Slices", scale: "slices", values: slices },
+    { label, scale: "slices", values: slices },
   );
   return html`<section class="card stack">
     <h2>${plural(slices.at(-1), layerName(layer))}</h2>
