@@ -11,6 +11,7 @@ model/            the capacity model, fitted to those metrics
 grid              the matcher layer as partitions times copies
 stages/           the stages that turn metrics into a layer's size
 decider           runs the stages for all layers
+workers           lets the stages size workers instead
 decision          the result of one evaluation
 controller        turns decisions into resize requests, and retries failed requests
 burst             sends new subscribers to partner clusters, and meters them

@@ -28,7 +28,7 @@ from autoscaler.burst import Bursting, Meter
 from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
 from autoscaler.grid import Grid
-from autoscaler.inputs.signals import LAYERS, Signals
+from autoscaler.inputs.signals import LAYERS, WORKER, Signals
 from autoscaler.stages.effectiveness import Block
 from cluster.messages import MATCHER
 
@@ -43,7 +43,7 @@ MODES: Final = ("auto", "advise", "manual")
 QUIET: Final = ("", "advised", "waiting")
 """Outcomes of decisions that did not lead to a resize request."""
 
-PLURALS: Final = {layer: f"{layer}s" for layer in LAYERS}
+PLURALS: Final = {layer: f"{layer}s" for layer in (*LAYERS, WORKER)}
 
 
 class ResizeRequest(msgspec.Struct, frozen=True):
@@ -61,6 +61,8 @@ class ResizeRequest(msgspec.Struct, frozen=True):
     @property
     def shape(self) -> dict[str, int]:
         """The requested process count per layer, plus the partition count if the matcher layer changes."""
+        if workers := self.sizes.get(WORKER):
+            return dict.fromkeys(LAYERS, workers) | Grid(1, workers).sizes
         return self.sizes | self._grid.sizes if MATCHER in self.sizes else self.sizes
 
     @property

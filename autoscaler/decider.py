@@ -39,7 +39,7 @@ import msgspec
 from autoscaler.decision import Capacity, Decision, Estimate, Forecast, LayerDecision, Stage
 from autoscaler.grid import Bounds, Grid, Ladder, grid_of
 from autoscaler.inputs.history import History
-from autoscaler.inputs.signals import LAYERS, Signals
+from autoscaler.inputs.signals import LAYERS, WORKER, Signals
 from autoscaler.periods import excluded, period_of
 from autoscaler.policy import LayerPolicy, ScalingPolicy, Slo, SplitMerge
 from autoscaler.stages.burn import Level, Watch
@@ -51,6 +51,7 @@ from autoscaler.stages.partitioning import Reshaping, ladder, needed_bounds, obs
 from autoscaler.stages.rates import Peaks, Rise
 from autoscaler.stages.shortage import Shortage, count_unplaced
 from autoscaler.stages.triggers import Scene, incurable_causes
+from autoscaler.workers import worker_decision, worker_policy, worker_signals
 from cluster.messages import CONNECTION_POINT, MATCHER
 
 HORIZON_S = 30.0
@@ -74,7 +75,8 @@ class Decider:
         if grow:
             guards = msgspec.structs.replace(policy.guards, require_placeable=True)
             policy = msgspec.structs.replace(policy, guards=guards)
-        self.policy = policy
+        self.scales_workers = policy.layers.worker is not None
+        self.policy = policy = worker_policy(policy) if self.scales_workers else policy
         self.mode: str = policy.mode
         self.paused = policy.paused
         self.effectiveness = Effectiveness(policy.guards)
@@ -110,7 +112,7 @@ class Decider:
         old, new = former.policy, self.policy
         self.effectiveness.blocks.update(former.effectiveness.blocks)
         self._placements, self._moving = former._placements, True
-        if old.capacity == new.capacity:
+        if old.capacity == new.capacity and former.scales_workers == self.scales_workers:
             self._capacity = former._capacity
         if all(getattr(old, key) == getattr(new, key) for key in ("forecast", "timezone", "look_back_period_s")):
             self._forecast = former._forecast
@@ -128,6 +130,7 @@ class Decider:
         """
         self._now_s = now_s = max(now_s, self._now_s)
         clock_s = now_s if clock_s is None else clock_s
+        signals = worker_signals(signals) if self.scales_workers else signals
         held = self._collect(now_s, signals)
         since = None if self._evaluated_s is None else now_s - self._evaluated_s
         if since is not None and since < self.policy.evaluate_interval_s - 1e-6:
@@ -135,7 +138,8 @@ class Decider:
         self._evaluated_s = now_s
         if held:
             return self._nothing(clock_s, signals, held)
-        return self._evaluate(now_s, clock_s, signals)
+        decision = self._evaluate(now_s, clock_s, signals)
+        return worker_decision(decision) if self.scales_workers else decision
 
     def _collect(self, now_s: float, signals: Signals) -> str:
         """Store an interval's metrics. Return the reason not to evaluate the policy now, or an empty string."""
@@ -197,6 +201,7 @@ class Decider:
         horizon_s = self.horizon_s()
         ahead = self._forecast.rate_ahead(now_s, horizon_s)
         floors = self._forecast.floors(clock_s, horizon_s)
+        floors = {CONNECTION_POINT: floors[WORKER]} if WORKER in floors else floors
         decisions: dict[str, LayerDecision] = {}
         limits = {layer: self.effectiveness.against(now_s, self._settled_s, layer) for layer in self._ordered()}
         for layer, limit in limits.items():

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 
+from msgspec.structs import replace
+
 from autoscaler.burst import Bursting
 from autoscaler.decision import Decision
+from autoscaler.inputs.signals import WORKER
+from cluster.messages import CONNECTION_POINT
 from cluster.metrics.series import Values
 
 TOTAL = "decision"
@@ -45,6 +49,8 @@ class DecisionMetrics:
         self._last = decision
         if not decision.layers:
             return
+        if decision.layers[0].layer == WORKER:  # alerts and dashboards compare these metrics with a layer's size
+            decision = replace(decision, layers=(replace(decision.layers[0], layer=CONNECTION_POINT),))
         self._evaluated = decision
         for one in decision.layers:
             direction = "out" if one.target > one.size else "in" if one.target < one.size else "stay"

@@ -79,7 +79,7 @@ class Objective(Settings, frozen=True):
 
 
 class Prices(Settings, frozen=True):
-    """The hourly price of one replica of each layer, in `currency`.
+    """The hourly price of one replica of each layer, in `currency`. A worker costs the sum of the four.
 
     connection_point: the hourly price of one connection point.
     access_point: the hourly price of one access point.
@@ -91,6 +91,10 @@ class Prices(Settings, frozen=True):
     access_point: Money = 0
     matcher: Money = 0
     exit_point: Money = 0
+
+    @property
+    def worker(self) -> float:
+        return self.connection_point + self.access_point + self.matcher + self.exit_point
 
 
 class Cost(Settings, frozen=True):
@@ -190,7 +194,7 @@ class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
 
 
 class ConnectionCount(Settings, frozen=True, tag_field="type", tag="connections"):
-    """A scaling trigger that sets the number of connection points from the number of connected clients.
+    """A scaling trigger that sets the number of connection points or workers from the number of connected clients.
 
     The size is connected clients / target_per_replica. No connection point is added while one is empty.
 
@@ -321,12 +325,13 @@ class MatcherPolicy(LayerPolicy, frozen=True):
 
 
 class LayerPolicies(Settings, frozen=True):
-    """The scaling rules per layer. Omitted layers are not scaled."""
+    """The scaling rules per layer. Omitted layers are not scaled. `worker` scales all four together instead."""
 
     connection_point: LayerPolicy | None = None
     access_point: LayerPolicy | None = None
     matcher: MatcherPolicy | None = None
     exit_point: LayerPolicy | None = None
+    worker: LayerPolicy | None = None
 
     def of(self, layer: str) -> LayerPolicy | None:
         found: LayerPolicy | None = getattr(self, layer)
@@ -342,13 +347,13 @@ class Scheduled(Settings, frozen=True):
     The layer has `min_replicas` or more for `for_s` after each match of `cron`, in the policy's timezone.
 
     cron: when the period starts, as a cron expression with five fields, such as `0 7 * * 1-5`.
-    layer: the layer to scale, which is `connection_point`, `access_point`, `matcher` or `exit_point`.
+    layer: the layer to scale, which is `connection_point`, `access_point`, `matcher`, `exit_point` or `worker`.
     min_replicas: the minimum number of slices during the period.
     for_s: the length of the period.
     """
 
     cron: Annotated[str, Meta(min_length=9, max_length=128)]
-    layer: LayerName
+    layer: Literal[LayerName, "worker"]
     min_replicas: Replicas
     for_s: Seconds
 
@@ -439,12 +444,14 @@ class FallbackReplicas(Settings, frozen=True):
     access_point: the fallback number of access points.
     matcher: the fallback number of matchers.
     exit_point: the fallback number of exit points.
+    worker: the fallback number of workers.
     """
 
     connection_point: Replicas | None = None
     access_point: Replicas | None = None
     matcher: Replicas | None = None
     exit_point: Replicas | None = None
+    worker: Replicas | None = None
 
 
 class Fallback(Settings, frozen=True):

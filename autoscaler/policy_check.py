@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from zoneinfo import ZoneInfo
 
 from autoscaler.cron import parse_cron
-from autoscaler.inputs.signals import LAYERS
+from autoscaler.inputs.signals import LAYERS, WORKER
 from autoscaler.periods import period_of
 from autoscaler.policy import (
     ConnectionCount,
@@ -21,6 +21,7 @@ from autoscaler.policy import (
     Trigger,
     Utilization,
 )
+from cluster.config.sections import MAX_COPIES
 from cluster.errors import ConfigError
 from cluster.helpers.yaml_lines import Path
 from cluster.messages import CONNECTION_POINT, MATCHER
@@ -31,9 +32,11 @@ _URL = re.compile(r"kittiwakes?://(?:(?:[\w.-]+|\[[\w:.%]+\])(?::\d{1,5})?(?:,(?
 
 def contradictions(policy: ScalingPolicy) -> Found:
     """Yield the key path and the error message of each contradiction in the policy."""
-    layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
+    layers = {layer: one for layer in (*LAYERS, WORKER) if (one := policy.layers.of(layer)) is not None}
     if not layers:
-        yield ("layers",), f"no layer is named; allowed are {', '.join(LAYERS)}"
+        yield ("layers",), f"no layer is named; allowed are {', '.join(LAYERS)}, {WORKER}"
+    if WORKER in layers and len(layers) > 1:
+        yield ("layers", WORKER), "a worker has a slice of every layer; name either worker or single layers"
     yield from _intervals(policy)
     yield from _objectives(policy)
     for layer, one in layers.items():
@@ -82,8 +85,12 @@ def _layer(policy: ScalingPolicy, layer: str, one: LayerPolicy) -> Found:
         yield (*path, "min_replicas"), f"{one.min_replicas} is above max_replicas ({one.max_replicas})"
     elif isinstance(one, MatcherPolicy):
         yield from _grid(one)
+    elif layer == WORKER and one.max_replicas > MAX_COPIES:
+        yield (*path, "max_replicas"), f"{one.max_replicas}; a cluster has at most {MAX_COPIES} workers"
     initial = one.initial_replicas
-    if initial is not None and not one.min_replicas <= initial <= one.max_replicas:
+    if initial is not None and layer == WORKER:
+        yield (*path, "initial_replicas"), "workers are added after the start; use min_replicas"
+    elif initial is not None and not one.min_replicas <= initial <= one.max_replicas:
         allowed = f"min_replicas to max_replicas ({one.min_replicas} to {one.max_replicas})"
         yield (*path, "initial_replicas"), f"{initial}; allowed is {allowed}"
     for place, trigger in enumerate(one.triggers):
@@ -138,8 +145,10 @@ def _trigger(policy: ScalingPolicy, layer: str, trigger: Trigger) -> Iterator[tu
                 )
         case MemoryUse(metric="subscriptions") if layer != MATCHER:
             yield "metric", f"subscriptions is for {MATCHER} only; allowed is rss_bytes"
-        case ConnectionCount() if layer != CONNECTION_POINT:
-            yield "type", f"connections is for {CONNECTION_POINT} only"
+        case ConnectionCount() if layer not in (CONNECTION_POINT, WORKER):
+            yield "type", f"connections is for {CONNECTION_POINT} and {WORKER} only"
+        case Ratio() if layer == WORKER:
+            yield "type", "ratio is for single layers only: a worker has one slice of each"
         case Ratio(of=of) if of == layer:
             yield "of", f"{of} is the layer itself"
         case _:
@@ -168,7 +177,7 @@ def _ratios(layers: dict[str, LayerPolicy]) -> Found:
 
 def _cost(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:
     cost = policy.cost
-    prices = {layer: float(getattr(cost.replica_hour, layer)) for layer in LAYERS}
+    prices = {layer: float(getattr(cost.replica_hour, layer)) for layer in (*LAYERS, WORKER)}
     for key in ("budget_per_hour", "max_per_million_notifications"):
         if getattr(cost, key) is not None and not any(prices.values()):
             yield ("cost", key), "needs prices in cost.replica_hour"
@@ -219,7 +228,7 @@ def _rest(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:
             period_of(text)
         except ValueError as error:
             yield ("guards", "excluded_periods", place), str(error)
-    for name in LAYERS:
+    for name in (*LAYERS, WORKER):
         replicas = getattr(policy.fallback.replicas, name)
         if replicas is None:
             continue

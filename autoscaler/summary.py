@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from autoscaler.inputs.signals import LAYERS
+from autoscaler.inputs.signals import LAYERS, WORKER
 from autoscaler.policy import MatcherPolicy, ScalingPolicy, Trigger
 from autoscaler.stages.gates import cost_per_hour
 
@@ -16,7 +16,7 @@ def summary(policy: ScalingPolicy) -> str:
     for objective in policy.slo:
         share = f"{100 * objective.quantile:g} %"
         lines.append(f"  slo {objective.name}: {share} of {objective.metric} within {objective.target:g} ms")
-    for layer in LAYERS:
+    for layer in (WORKER,) if policy.layers.worker else LAYERS:
         one = policy.layers.of(layer)
         if one is None:
             lines.append(f"  {layer}: left alone")

@@ -49,7 +49,7 @@ def plan(
     recording: str | None,
     as_json: bool,
 ) -> None:
-    """Estimate with the capacity model how many slices of each layer a load needs, and explain why.
+    """Estimate with the capacity model how many slices of each layer, or how many workers, a load needs, and why.
 
     The load comes from the --interest summary; --rate, --subscriptions and --notifications override its values. Without
     --on, the model uses costs measured on a reference machine, and the output notes this.
@@ -64,6 +64,7 @@ def plan(
     from autoscaler.model.costs import Load
     from autoscaler.model.fitted import FittedCapacity
     from autoscaler.policy_file import load_interest, load_policy
+    from autoscaler.workers import worker_signals
 
     summary = None if interest is None else load_interest(interest)
     given = summary.load if summary is not None else None
@@ -77,29 +78,33 @@ def plan(
     )
     if not load.publications_per_s:
         raise click.UsageError(f"{interest} reports no publications; use --rate")
-    capacity = FittedCapacity(summary)
+    capacity, of_workers = FittedCapacity(summary), FittedCapacity(summary)
     if recording is not None:
         from actors.storage.recording import Recording
 
         for at_s, signals in Recording(recording):
             capacity.observe(at_s, signals)
+            of_workers.observe(at_s, worker_signals(signals))
     policy = None if policy_path is None else load_policy(policy_path)
     load = load._replace(mqtt_share=capacity.mqtt_share if mqtt_share is None else mqtt_share)
-    document = planned(capacity.model, load, policy)
+    document = planned(capacity.model, of_workers.model, load, policy)
     if mqtt_share is None and recording is None:
-        document["with_mqtt"] = planned(capacity.model, load._replace(mqtt_share=1.0), policy)
+        document["with_mqtt"] = planned(capacity.model, of_workers.model, load._replace(mqtt_share=1.0), policy)
     click.echo(json.dumps(document, indent=2) if as_json else "\n".join(lines(document)))
 
 
-def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> dict[str, Any]:
-    from autoscaler.inputs.signals import LAYERS
+def planned(
+    model: CapacityModel, of_workers: CapacityModel, load: Load, policy: ScalingPolicy | None
+) -> dict[str, Any]:
+    from autoscaler.inputs.signals import LAYERS, WORKER
     from autoscaler.model.capacity import COUNT_MAX
     from autoscaler.policy import Utilization
     from autoscaler.stages.gates import cost_per_hour
+    from cluster.config.sections import MAX_COPIES
     from cluster.messages import MATCHER
 
     targets, limits, floors = {}, {}, {}
-    for layer in LAYERS:
+    for layer in (*LAYERS, WORKER):
         own = None if policy is None else policy.layers.of(layer)
         triggers = () if own is None else own.triggers
         targets[layer] = next((one.target for one in triggers if isinstance(one, Utilization)), TARGET)
@@ -111,6 +116,11 @@ def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> d
     sizes = {layer: max(needs[layer].count or limits[layer], floors[layer]) for layer in LAYERS} | grid.sizes
     capacity, weakest = model.whole(sizes, load)
     best = model.best_matchers(sizes, load)
+    # A fit to whole workers does not know what more subscriptions cost, and the layers' fits miss what sharing costs.
+    of_workers = max(model, of_workers, key=lambda one: one.worker_utilisation(1, load))
+    limits[WORKER] = min(limits[WORKER], MAX_COPIES)
+    workers = of_workers.worker_need(load, targets[WORKER], floors[WORKER], limits[WORKER])
+    carried = load.publications_per_s / of_workers.worker_utilisation(workers.count or limits[WORKER], load)
     document: dict[str, Any] = {
         "load": load._asdict(),
         "layers": {
@@ -127,6 +137,7 @@ def planned(model: CapacityModel, load: Load, policy: ScalingPolicy | None) -> d
         "weakest": weakest,
         "matchers": {"useful_at_most": best.count, "reason": best.reason, "now": sizes[MATCHER]},
         "matcher_grid": {"partitions": grid.partitions, "copies": grid.copies},
+        "workers": {"count": workers.count, "reason": workers.reason, "capacity_per_s": carried},
     }
     if policy is not None:
         document["cost_per_hour"] = cost_per_hour(policy.cost, sizes)
@@ -166,6 +177,7 @@ def lines(document: dict[str, Any]) -> list[str]:
     found.append(f"Matchers ({scale}): {document['matchers']['reason']}.")
     if "cost_per_hour" in document:
         found.append(f"That costs {document['cost_per_hour']:,.2f} {document['currency']} an hour.")
+    found.append(f"Workers instead of separate slices: {document['workers']['reason']}.")
     learned: dict[str, list[str]] = {}
     for layer, one in document["layers"].items():
         learned.setdefault(one["confidence"], []).append(layer.replace("_", " ") + "s")

@@ -99,7 +99,7 @@ class Autoscaling:
         self._controller = Controller(self._decider(), self._memory)
         machine.autoscaler = self.answer
         machine.reloads.autoscaler = self
-        self._report_minimum()
+        self._report_policy()
         if POLICY in machine.reloads.changes:  # reloaded under an earlier coordinator
             self.reload(machine.reloads.changes[POLICY])
 
@@ -115,14 +115,15 @@ class Autoscaling:
             raise ConfigError(f"{POLICY}: metrics_interval_s cannot change while the cluster runs")
         self.policy = policy
         self._controller.use(self._decider())
-        self._report_minimum()
+        self._report_policy()
         if self._growth is not None:
             self._growth.use(policy)
 
-    def _report_minimum(self) -> None:
-        """Let a detached cluster's status warn of a policy that allows a single connection point."""
+    def _report_policy(self) -> None:
+        """Report whether the policy scales workers, and its fewest connection points, of which the status warns."""
+        self._machine.policy_scales_workers = self.policy.layers.worker is not None
         if self._machine.reloads.config.is_detached:
-            points = self.policy.layers.connection_point
+            points = self.policy.layers.connection_point or self.policy.layers.worker
             self._machine.environment["connection_points_min"] = None if points is None else points.min_replicas
 
     def begin(self, shell: Shell) -> None:

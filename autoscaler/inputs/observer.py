@@ -136,11 +136,16 @@ class Observer:
                     partition=partitions.get(peer),
                 )
             )
-        # No slice of a saturated shared process is busy all the time, and yet its busiest one can take no more.
-        sharing = [one for one in slices if observed.slices[Peer(one.layer, one.slot)].in_process > 1]
-        if (total := sum(one.useful_share or 0.0 for one in sharing)) >= OVERLOADED:
-            busiest = max(sharing, key=lambda one: one.useful_share or 0.0)
-            slices[slices.index(busiest)] = msgspec.structs.replace(busiest, useful_share=min(total, 1.0))
+        processes: dict[str, dict[int, float]] = {}
+        for index, one in enumerate(slices):
+            if (placed := observed.slices[Peer(one.layer, one.slot)]).in_process > 1 and one.useful_share is not None:
+                processes.setdefault(placed.process, {})[index] = one.useful_share
+        for shares in processes.values():
+            # No slice of a saturated shared process is busy all the time, and yet its busiest one can take no more.
+            if (total := min(sum(shares.values()), 1.0)) >= OVERLOADED:
+                shares[max(shares, key=shares.__getitem__)] = total
+            for index, share in shares.items():
+                slices[index] = msgspec.structs.replace(slices[index], useful_share=share, process_share=total)
         return tuple(slices)
 
     def _nodes(

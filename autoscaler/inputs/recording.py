@@ -69,6 +69,7 @@ SCHEMA: Final = pa.schema(
         ("divided_per_s", pa.float64()),
         ("mqtt_per_s", pa.float64()),
         ("write_ms", pa.float64()),
+        ("process_share", pa.float64()),
         ("rebalancing", pa.bool_()),
         ("publish_ack_counts", pa.list_(pa.int64())),
         ("queue_age_counts", pa.list_(pa.int64())),
@@ -79,7 +80,7 @@ SCHEMA: Final = pa.schema(
 _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
 LATER: Final = (
-    *("cores", "partition", "changes_per_s", "divided_per_s"),
+    *("cores", "partition", "changes_per_s", "divided_per_s", "process_share"),
     *("mqtt_per_s", "write_ms", "rebalancing", "publish_ack_counts", "queue_age_counts"),
     *(f"node_{name}" for name in _OF_NODE),
 )
@@ -99,6 +100,7 @@ _OF_SLICE: Final = (
     "divided_per_s",
     "mqtt_per_s",
     "write_ms",
+    "process_share",
 )
 
 Row = dict[str, Any]

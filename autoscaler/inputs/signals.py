@@ -19,6 +19,8 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 LAYERS: Final = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)
 """The scalable layers, in the order that a publication passes through them."""
+WORKER: Final = "worker"
+"""A process with one slice of every layer. A policy scales either workers or layers."""
 
 DELAY_BOUNDS_MS: Final = (
     *(0.5, 1.0, 2.0, 3.0, 5.0, 7.5, 10.0, 15.0, 20.0, 30.0, 50.0, 75.0, 100.0, 150.0, 200.0, 300.0, 500.0, 750.0),
@@ -52,6 +54,8 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     slot: int
     useful_share: float | None = None
     """The busy fraction (0 to 1): the time for which the event loop does not sleep."""
+    process_share: float | None = None
+    """The busy fraction of the slice's process, if it shares that process with other slices."""
     backlog_messages: int | None = None
     """Publications or match results queued on the links into this process at the interval's end."""
     backlog_bytes: int | None = None

@@ -290,6 +290,18 @@ class CapacityModel:
             return Need(None, f"it would take {count} {names}, {count_max} are allowed")
         return Need(count, _keep(count, skew * (fixed + shared / count), load, target))
 
+    def worker_utilisation(self, count: int, load: Load) -> float:
+        """Predict the utilisation of the busiest of `count` workers, each of which holds all subscriptions."""
+        sizes = dict.fromkeys(LAYERS, count) | {PARTITIONS: 1}
+        return sum(self.utilisation(layer, sizes, load) for layer in LAYERS)
+
+    def worker_need(self, load: Load, target: float, least: int, most: int) -> Need:
+        """Return the smallest allowed number of workers that stay within the `target` utilisation."""
+        for count in range(least, most + 1):
+            if (busy := self.worker_utilisation(count, load)) <= target:
+                return Need(count, _keep(count, busy, load, target))
+        return Need(None, f"even {most} would be {busy:.0%} busy with {_words(load)}, {target:.0%} is the target")
+
     def grids(self, bounds: Bounds, load: Load) -> list[Grid]:
         """Return the most efficient combinations of matcher partitions and copies for this load, smallest first."""
         return efficient_grids(bounds, lambda partitions: self.work(partitions, load))

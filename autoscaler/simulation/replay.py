@@ -44,6 +44,7 @@ from autoscaler.simulation.plant import (
 )
 from autoscaler.simulation.scorecard import Scorecard
 from autoscaler.stages.forecast import PolicyForecast
+from autoscaler.workers import worker_signals
 from cluster.messages import CONNECTION_POINT, EXIT_POINT
 from cluster.metrics.histogram import quantile
 
@@ -194,6 +195,9 @@ def replay(
     controller.set_mode("auto")
     controller.resume()
     run = ReplayResult(policy.metadata.name, Scorecard(yardstick), Trace(policy.metadata.name))
+    if policy.layers.worker is not None:  # the layers of a worker share one core, so they form one queue
+        plant = fit((at_s, worker_signals(one)) for at_s, one in intervals) or plant
+        intervals = ((at_s, worker_signals(one)) for at_s, one in intervals)
     cluster = _Cluster(plant)
     stride = -(-plant.intervals // POINTS)
     for place, (at_s, signals) in enumerate(intervals):

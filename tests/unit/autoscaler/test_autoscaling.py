@@ -47,7 +47,7 @@ class Desk:
     def __init__(
         self, directory: Path, made: ScalingPolicy | None = None, room: int | None = None, cores: float | None = None
     ) -> None:
-        self.control = Control(Config(layers=Layers(matcher_copies=2))).serve()
+        self.control = Control(Config(layers=Layers(matcher_copies=2)), can_share=True).serve()
         self.busy = 0.5
         self.failed: list[BaseException] = []
         self.companions: list[Any] = []
@@ -482,3 +482,14 @@ def test_a_wrong_policy_is_told_before_anything_starts(tmp_path: Path) -> None:
 
     with pytest.raises(ConfigError, match=r"none\.yaml: No such file"):
         asyncio.run(start())
+
+
+def test_a_reloaded_policy_turns_separate_slices_into_workers(desk: Desk) -> None:
+    machine = desk.control.machine
+    desk.autoscaling.reload(msgspec.to_builtins(policy(layers={"worker": layer(min_replicas=3)})))
+    desk.tick()
+    assert desk.explain()["requested"] == {"worker": 3}
+    desk.control.settle()
+    assert (len(machine.observed().workers), machine.policy_scales_workers) == (3, True)
+    desk.autoscaling.reload(msgspec.to_builtins(policy()))
+    assert not machine.policy_scales_workers

@@ -19,7 +19,7 @@ from cluster.helpers.yaml_lines import FILE_BYTES, NODES
 from tests.support import manual
 
 CONFIGS = Path(__file__).parents[3] / "configs"
-READY = ("autoscaler.yaml", "latency-first.yaml", "cost-first.yaml", "cupus.yaml")
+READY = ("autoscaler.yaml", "workers.yaml", "latency-first.yaml", "cost-first.yaml", "cupus.yaml")
 
 GOOD = """\
 apiVersion: kittiwake/v1
@@ -168,7 +168,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "{type: connections, target_per_replica: 4}",
             21,
             "layers.exit_point.triggers[0].type",
-            "connections is for connection_point only",
+            "connections is for connection_point and worker only",
         ),
         (
             "look_back_period_s: 30s",
