@@ -37,18 +37,20 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("--tls", action="store_true", help="the devices use TLS")
     add("--machines", action="store_true", help="two test hosts behind HAProxy, and a third for a while; needs root")
+    add("--workers", action="store_true", help="scale workers instead of single layers")
     add("--devices", type=int, default=210)
     add("--message-ms", type=float, default=7.0, help="a connection point's pause per publication and notification")
     add("--capacity", type=float, help="messages per second of one connection point (default: measure it)")
     add("--rise", type=float, default=30.0, help="seconds in which the load rises")
     add("--after", type=float, default=600.0, help="seconds for the policy to scale in, before the benchmark does")
     add("--timeout", type=float, default=120.0, help="seconds that any other phase may wait for its goal")
-    add("--policy", type=Path, default=THIS_CHECKOUT / "configs/autoscaler.yaml", metavar="FILE")
+    add("--policy", type=Path, metavar="FILE", help="default: configs/autoscaler.yaml, or configs/workers.yaml")
     add("--seed", type=int, default=1)
     add("--logs", type=Path, help="a new folder with a short path, for logs and results (default: a temporary one)")
     add("--plot", type=Path, metavar="FILE.png", help="default: plot.png among the logs")
     add("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
+    options.policy = options.policy or THIS_CHECKOUT / f"configs/{'workers' if options.workers else 'autoscaler'}.yaml"
     if options.devices < 1 or (options.capacity is not None and not options.capacity > 0):
         parser.error("--devices and --capacity must be positive")
     if options.machines and os.geteuid():
@@ -93,6 +95,8 @@ def _plan_ratio(options: argparse.Namespace, subscriptions: int) -> float | None
     (options.logs / "plan.json").write_bytes(output := subprocess.check_output(command, **inside(THIS_CHECKOUT)))
     plan = json.loads(output)
     slices = plan["layers"][CONNECTION_POINT]["slices"]
+    if options.workers:
+        plan, slices = plan["workers"], plan["workers"]["count"]
     return plan["capacity_per_s"] / slices / options.capacity if slices else None
 
 

@@ -12,8 +12,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from actors.status_text import worker_uses
 from autoscaler.controller import KEPT
 from autoscaler.explain import text_of
+from autoscaler.inputs.signals import WORKER
 from bench.autoscale.devices.deployments import HIGH_POWER_W, POWER, SILENT_S, Deployment
 from bench.autoscale.devices.report import EVEN, MACHINE_SHARE, RECOVERY_S, progress_line
 from bench.autoscale.devices.timeline import RECENT_S, WINDOW_S, Sample, SliceLoad, Timeline
@@ -67,6 +69,7 @@ class Trial:
     def __init__(self, cluster: Deployment, options: argparse.Namespace, posts: list[dict[str, Any]]) -> None:
         self._cluster, self._admin, self._options, self._posts = cluster, cluster.admin, options, posts
         self._fleet = _fleet(cluster, options, MESSAGES_PER_LOGIN / (LOW * options.capacity))
+        self._scaled = WORKER if options.workers else CONNECTION_POINT
         self._steady: list[tuple[float, float]] = []
         """The periods in which no layer should change its size."""
         self.timeline = Timeline(self._fleet.ledger.latencies)
@@ -74,6 +77,8 @@ class Trial:
 
     async def run(self) -> None:
         await self._admin.autoscaler("pause")  # the first logins are setup, and the run starts with one slice a layer
+        if self._options.workers:
+            await self._admin.scale(workers=1)
         async with self._fleet as fleet:
             await self._admin.autoscaler("resume")
             self._offer(LOW)
@@ -117,7 +122,8 @@ class Trial:
         results["scaled_in_by_policy_s"] = time.time() - fall_s if has_shrunk else None
         if not has_shrunk:
             await self._admin.autoscaler("pause")
-            await self._admin.scale(connection_points=1, wait=False)
+            size: dict[str, Any] = {f"{self._scaled}s": 1}
+            await self._admin.scale(**size, wait=False)
         await self._phase("scale in" if not has_shrunk else "low", 10, self._has_shrunk)
         results["connection_points_at_end"] = len(timeline.samples[-1].of())
 
@@ -167,9 +173,11 @@ class Trial:
         except KittiwakeError as error:
             print(f"no status: {error}", file=sys.stderr)
             return
-        slices = []
+        slices, workers = [], worker_uses(status)
         for row in status["members"]:
             busy, clients = row.get("measures", {}).get("useful_share"), row.get("counters", {}).get("connections", 0)
+            if row["layer"] == CONNECTION_POINT:
+                busy = workers.get(row["slot"], busy)
             if "host" in row:
                 slices.append(SliceLoad(row["layer"], row["slot"], row["host"], busy or 0.0, clients))
         offered, sent = self._fleet.rate * MESSAGES_PER_REPORT, len(self._fleet.ledger.entries)
@@ -182,7 +190,7 @@ class Trial:
         self.results["explain_ratio"] = None
         for entry in (await self._admin.autoscaler("explain", count=KEPT))["decisions"]:
             for layer in entry["decision"]["layers"]:
-                if layer["layer"] == CONNECTION_POINT:
+                if layer["layer"] == self._scaled:
                     capacity = layer["estimate"]["capacity_per_s"]
                     self.results["explain_ratio"] = capacity and capacity / layer["size"] / self._options.capacity
         self.results["subscriptions"] = sum(
@@ -194,6 +202,8 @@ class Trial:
         for operation in await self._admin.transitions():
             at_s = operation["started_ms"] / 1000 + time.time() - time.monotonic()
             for layer, slots in operation["wanted"].items():
+                if self._options.workers and layer != CONNECTION_POINT:
+                    continue  # a connection point stands for its worker
                 if added := len(slots) - len(operation["former"][layer]):
                     resizes.append(f"{at_s - self.timeline.samples[0].at_s:.0f} s: {layer} {len(slots)}")
                     steady += any(begin_s <= at_s <= end_s for begin_s, end_s in self._steady)
