@@ -160,7 +160,8 @@ class Takeovers:
             return self._table.sessions.get(durable.number) is session
         # The DISCONNECT of a forwarded connection, which discards its will, may still be on its way here.
         connection = None if session.connection is None else self._table.connections.get(session.connection)
-        return (connection is not None and connection.forwarded_by is not None) or self._is_busy(session)
+        has_will = durable is not None and durable.mqtt is not None and durable.mqtt.will is not None
+        return (has_will and connection is not None and connection.forwarded_by is not None) or self._is_busy(session)
 
     def _is_busy(self, session: Session) -> bool:
         if session.awaits_socket:
