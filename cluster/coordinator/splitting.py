@@ -4,8 +4,8 @@ All are ordinary scaling operations. A split replaces the access point, the matc
 point keeps its process, so no client reconnects. `sharing.py` chooses where the replacements start.
 
 A split adds the cost of sockets between the slices. It adds capacity only with a second core, and only if it takes
-enough work off the connection point. Otherwise the number of workers doubles, because a saturated process hides how much
-demand there is. It doubles again only if the workers are busy on average, which one hot client cannot cause.
+enough work off the connection point. Otherwise the number of workers doubles, because a saturated process hides its
+demand. It doubles again only if the workers are busy on average, which one hot client cannot cause.
 
 The cluster does not flap, because it merges only when the separate processes together use less than half of what makes
 the shared one busy, and the same load costs less in one process.
@@ -58,7 +58,7 @@ class Splitting:
         self._operation = 0  # the last one whose outcome has been seen
         self._resume_ms = 0
         self._work = self._movable_work = 0.0  # of the shared process and of its guests, since it became busy
-        self._quiet_peak = 0.0  # the most cores in use since it became quiet
+        self._quiet_mean = 0.0  # of the cores in use, since it became quiet
         self._logged: set[str] = set()
 
     def reported(self, resources: Resources | None, *, is_rebalancing: bool) -> None:
@@ -82,7 +82,8 @@ class Splitting:
             load = max((cores[peer] for peer in guests or (points if outsiders else ())), default=0.0)
             is_quiet = bool(outsiders) and total < quiet_cores
             self._count_work(shared.in_process_of(guests[0]) if guests else list(cores))
-        self._quiet_peak = max(self._quiet_peak if self._quiet_ms else 0.0, total * is_quiet)
+        if is_quiet and passed_ms:
+            self._quiet_mean += (total - self._quiet_mean) * passed_ms / (self._quiet_ms + passed_ms)
         self._busy_ms = max(self._busy_ms + passed_ms * (1 if load >= settings.busy_cores else -SETBACK), 0)
         self._quiet_ms = max(self._quiet_ms + passed_ms * (1 if is_quiet else -SETBACK), 0)
         if self._busy_ms >= 1000 * settings.split_after_s:
@@ -95,7 +96,7 @@ class Splitting:
             self._quiet_ms = 0
             cause = f"the processes have been quiet for {settings.merge_after_s:g} s ({total:.2f} cores in total)"
             if has_workers:
-                self._shrink(int(self._quiet_peak / quiet_cores) + 1, cause)
+                self._shrink(int(max(self._quiet_mean, total) / quiet_cores) + 1, cause)
             else:
                 self._scaling.move(outsiders, self._sizes(), MERGE, cause)
 

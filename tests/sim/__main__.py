@@ -24,7 +24,7 @@ assert all(ENTERED), "their mutants are entered on import"
 @click.option("--first", default=0, show_default=True, help="The first of them.")
 @click.option(
     "--scenario",
-    default="mixed",
+    default="mixed,workers",
     show_default=True,
     help=f"Several, separated by commas or as a pattern such as '*+copies', take turns. {', '.join(SCENARIOS)}.",
 )

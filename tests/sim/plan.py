@@ -54,6 +54,7 @@ class Plan:
     users: Rate of changes to receive permissions; 0 runs without users.
     copies: Run up to three copies of the matchers, and scale their number too.
     placement: The setting `processes.placement`, or "" if slices never share a process (`processes.py`).
+    workers: Most scaling requests set the number of workers.
     """
 
     config: Config
@@ -82,6 +83,7 @@ class Plan:
     copies: bool = False
     victims: str = ""
     placement: str = ""
+    workers: bool = False
 
 
 def draw_plan(rng: random.Random) -> Plan:
@@ -235,6 +237,14 @@ processes       nobody dies; there are SDK programs with durable sessions
 ..._durable     the same with durable sessions; ..._folds: with rules and retained publications
 ..._fixed       all slices stay in one process while the layers are scaled
 """
+
+WORKERS = {"placement": "auto", "workers": True, "scaling": 1.0, "act_weight": 0.04, "actions": 60, "clients": 3}
+SCENARIOS |= {
+    "workers": WORKERS | {"output": True},
+    "workers_durable": WORKERS | {"programs": 2, "trouble": 0.15, "deaths": 1.0, "validity": 0.3},
+    "workers_separate": WORKERS | {"placement": "separate", "copies": True, "trouble": 0.3},
+}
+"""Workers are added, removed, replaced and killed, between changes of single layers."""
 
 
 def draw_attributes(rng: random.Random, number: int) -> dict[str, Any]:

@@ -15,7 +15,18 @@ from cluster.config import Config, Layers, ProcessSettings
 from cluster.coordinator.operations import MERGE, SPLIT
 from cluster.coordinator.records import State
 from cluster.coordinator.target import PLURALS
-from cluster.messages import COORDINATOR_PEER, Instruction, Kill, Peer, Report, Send, Spawn, SpawnFailed, Stop
+from cluster.messages import (
+    COORDINATOR_PEER,
+    DATA_LAYERS,
+    Instruction,
+    Kill,
+    Peer,
+    Report,
+    Send,
+    Spawn,
+    SpawnFailed,
+    Stop,
+)
 from tests.sim.client import require
 from tests.sim.references import CheckedAssembly
 from tests.sim.scaling import Scaling
@@ -36,7 +47,15 @@ class SharingAssembly(CheckedAssembly):
         self._crashed: set[str] = set()
         self._ended: set[str] = set()  # by the coordinator
         self._cpu_us: Counter[str] = Counter()
+        self._workers_asked: dict[int, int | None] = {}  # by operation
         super().__init__(*arguments, can_share=True)
+
+    def request(self, request):
+        answer = super().request(request)
+        if getattr(request, "command", "") == "scale" and answer is not None and not answer.error:
+            number = msgspec.json.decode(answer.document)["operation"]
+            self._workers_asked[number] = msgspec.json.decode(request.arguments).get("workers")
+        return answer
 
     def process_of(self, peer: Peer) -> str:
         return self.hosts[peer, self.incarnations[peer]]
@@ -53,7 +72,7 @@ class SharingAssembly(CheckedAssembly):
         match instruction:
             case Spawn(spawned, incarnation, _, _, process):
                 require(process not in self._ended, f"{spawned} is to start in {process}, which has been ended")
-                self.hosts[spawned, incarnation] = process or f"own-{incarnation}"
+                self.hosts[spawned, incarnation] = process or Spawn.own_process(incarnation)
                 self._live.add((spawned, incarnation))
             case Stop(stopped, incarnation):
                 self.forget(stopped, incarnation)
@@ -108,13 +127,16 @@ class SharingAssembly(CheckedAssembly):
         processes = {one.peer: self.hosts[one.peer, one.incarnation] for one in shared.in_force.members}
         for member in shared.in_force.members:
             known = {shared.records[member.peer].process, shared.stored.processes.get(member.incarnation, "")}
-            real = "" if processes[member.peer].startswith("own-") else processes[member.peer]
+            known, real = {name or Spawn.own_process(member.incarnation) for name in known}, processes[member.peer]
             require(known == {real}, f"{member.peer} runs in {real!r}, and the coordinator has {known}")
         done = last[0].placement if last and last[0].state == "done" else None
         count = len(set(processes.values()))
         if done == MERGE or self._config.processes.placement == "shared":
             require(count == 1, f"the slices should share one process: {processes}")
         require(done != SPLIT or count == len(processes), f"slices share a process after a split: {processes}")
+        if last and last[0].state == "done" and (workers := self._workers_asked.get(last[0].number)):
+            layers = {tuple(processes[peer] for peer in shared.in_force.peers(layer)) for layer in DATA_LAYERS}
+            require(len(layers) == 1 and count == workers, f"expected {workers} workers in one order: {processes}")
 
 
 class ProcessScaling(Scaling):
@@ -125,7 +147,14 @@ class ProcessScaling(Scaling):
         self.crashed_at: set[tuple[str, str | None, str]] = set()
 
     def scale(self) -> None:
-        if self._rng.random() < 0.5:
+        rng, has_workers = self._rng, self._world.plan.workers
+        if has_workers and self._world.assembly.coordinator._operations.running and rng.random() < 0.7:
+            return  # or few operations would end
+        if has_workers and rng.random() < 0.6:
+            self._request("scale", {"workers": rng.randint(1, 3), "strategy": rng.choice(("waves", "all_at_once"))})
+        elif has_workers and rng.random() < 0.5:
+            self._request("scale", {"replace": [[rng.choice(DATA_LAYERS), rng.randrange(3)]]})
+        elif has_workers or rng.random() < 0.5:
             super().scale()
         else:
             self._request("scale", dict.fromkeys(PLURALS, 1))  # only this allows a merge

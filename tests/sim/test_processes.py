@@ -7,7 +7,7 @@ import pytest
 from tests.sim.plan import SCENARIOS
 from tests.sim.run import play, world_of
 
-NAMES = [name for name, one in SCENARIOS.items() if "placement" in one]
+NAMES = [name for name in SCENARIOS if name.startswith("processes")]
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -82,7 +82,7 @@ def test_a_run_is_worth_something() -> None:
 @pytest.mark.full
 def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
     count = 3
-    command = [sys.executable, "-m", "tests.sim", "--seeds", str(count), "--hashes"]
+    command = [sys.executable, "-m", "tests.sim", "--scenario", "mixed", "--seeds", str(count), "--hashes"]
     expected = [f"{seed} {mixed_run(seed).digest}" for seed in range(count)]
     for hash_seed in ("1", "4242"):
         done = subprocess.run(
@@ -94,7 +94,7 @@ def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
 @pytest.mark.full
 def test_a_failing_seed_prints_its_trace_and_how_to_replay_it() -> None:
     seed = str(first_catch("rejections-untold", 20))
-    command = [sys.executable, "-m", "tests.sim", "--seeds", "1", "--replay", seed, "--mutant", "rejections-untold"]
+    command = [sys.executable, "-m", "tests.sim", "--scenario=mixed", "--replay", seed, "--mutant", "rejections-untold"]
     replayed = subprocess.run(command, capture_output=True, text=True, check=False)
     assert replayed.returncode != 0
     assert "was not rejected" in replayed.stderr

@@ -25,7 +25,7 @@ TYPICAL_WRITES = {
     "move": (journal.SaveMark, journal.EndSession),
 }
 """The writes that a fault causes. Its ambush usually waits for these, and otherwise for any four kinds."""
-DELAYING = ("scale", "move", "moves", "ageing", "one-process", "conditions", "cut", "stalled-lane")
+DELAYING = ("scale", "move", "moves", "ageing", "one-process", "workers", "conditions", "cut", "stalled-lane")
 """The faults, apart from crashes, that may delay ordinary traffic."""
 
 
@@ -41,6 +41,7 @@ class Faults:
             "move": self._move,
             "ageing": self._age,
             "one-process": self._split_or_merge,
+            "workers": self._change_workers,
             "stalled-disk": self._stall_disk,
             "full-disk": self._fill_disks,
             "stalled-lane": self.stall_lane,
@@ -62,7 +63,7 @@ class Faults:
             await asyncio.sleep(0.4)
             if "moves" in run.features:
                 group.create_task(run.moves.play())
-            for name in sorted(run.features & {"conditions", "one-process"}) + names:
+            for name in sorted(run.features & {"conditions", "one-process", "workers"}) + names:
                 run.note(f"fault: {name}")
                 self._begun.add(name)
                 if name == "aim" or run.sometimes("aim", 0.7 if name in TYPICAL_WRITES else 0.1):
@@ -106,7 +107,7 @@ class Faults:
                 continue
             run.note(f"{peer} crashes")
             run.crashes, run.has_outages = run.crashes + 1, True
-            lost = assembly.lose(peer) if "one-process" in run.features else [(peer, assembly.incarnations[peer])]
+            lost = assembly.lose(peer) if hasattr(assembly, "lose") else [(peer, assembly.incarnations[peer])]
             run.has_cuts |= any(one.layer == CONNECTION_POINT for one, _ in lost)
             run.upheavals += [run.now for one, _ in lost if one.layer not in (MATCHER, EXIT_POINT)]
             for one, incarnation in lost:
@@ -137,6 +138,14 @@ class Faults:
     def _scale(self):
         layer = self.rng.choice(("connection_points",) * 4 + ("access_points", "matchers", "exit_points"))
         self.resize(**{layer: self.rng.randint(1, 3)})
+
+    async def _change_workers(self):
+        """Add or remove workers. Sometimes kill one, during the change or after it."""
+        present = len(self.assembly.connection_points())
+        self.resize(workers=self.rng.choice([count for count in (1, 2, 3, 4) if count != present]))
+        if self.rng.random() < 0.4:
+            await asyncio.sleep(self.rng.choice((0.002, 0.01, 0.05, 0.5)))
+            self.crash()
 
     async def _move(self):
         """Replace or remove a connection point, so that its clients and sessions move. The operator may abort that."""

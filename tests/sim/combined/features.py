@@ -30,6 +30,7 @@ FEATURES = {
     "strict-retained": 0,
 }  # fmt: skip
 MOVES = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}
+MOVES |= {"workers": 0.25, "replay": 0.4}
 """These are drawn from a random stream of their own, so a run without them does not depend on them."""
 FEATURES |= MOVES
 

@@ -27,6 +27,7 @@ ALL, SHARED, COUNTED = "fleet/+", "$share/all/fleet/+", "where/* then show count
 class Fleet:
     def __init__(self, run):
         self.run, self.messages, self.wills, self.shared = run, [], Counter(), Counter()
+        self._replayed = set()
         self._members = [Member(self, f"f{at}") for at in range(run.rng.choice((1, 2, 3, 4)))]
         self.faults = {"fleet": lambda: run.rng.choice(self._members).interrupt()}
 
@@ -34,7 +35,24 @@ class Fleet:
         watcher = await self.run.client("undertaker", durable=True, max_deliver=10**6)
         self.run.spawn(self._watch(await watcher.subscribe("topic == 'gone'", wakes=False)))
         self._acting = [self.run.spawn(one.act()) for one in self._members]
+        if "replay" in self.run.features:
+            self.run.spawn(self._replay())
         await asyncio.sleep(0.5)
+
+    async def _replay(self):
+        """Subscribe to the past in the middle of the run. A device's rows may be at several exit points."""
+        run, last = self.run, {}
+        await asyncio.sleep(run.rng.random() * 5)
+        reader = await run.client("historian", durable=True, max_deliver=10**6)
+        async for one in await reader.subscribe("topic starts_with 'fleet/' since 1h", wakes=False):
+            message = self.messages[number := one.attributes["n"]]
+            run.note(text := f"the replay has {number}")
+            if number in self._replayed:
+                require(one.redelivered, f"duplicate: {text} twice")
+                continue
+            require(last.get(message.stream, -1) < number, f"order: {text} after {last.get(message.stream)}")
+            last[message.stream] = number
+            self._replayed.add(number)
 
     async def _watch(self, subscription):
         async for one in subscription:
@@ -43,6 +61,9 @@ class Fleet:
             self.wills[one.content] += 1
 
     def _missing(self):
+        accepted = {one.number for one in self.messages if one.outcome}
+        if "replay" in self.run.features and (owed := sorted(accepted - self._replayed)):
+            return f"the replay never has {owed}"
         sharing = [one for member in self._members if member.topics == SHARED for one in member.connections]
         for member in self._members:
             if (last := member.connections[-1]).is_over or member.topics is None:

@@ -38,7 +38,9 @@ class Moves:
                 await self._repeat_later()
             parts, serving = self.network.parts(), sorted(self.network.assembly.serving)
             if len(serving) < 2:
-                run.faults.resize(connection_points=rng.choice((2, 3)))
+                run.faults.resize(
+                    **{"workers" if "workers" in run.features else "connection_points": rng.choice((2, 3))}
+                )
             elif run.sometimes("move", 0.3):
                 self._aim(*rng.sample(serving, 2))
                 run.faults.resize(replace=[[CONNECTION_POINT, self._pair[0].slot]])

@@ -54,7 +54,7 @@ class Run:
         self._loop, self._trace, self._patches, self._tasks = asyncio.get_running_loop(), trace, ExitStack(), []
         self.note(f"features: {','.join(sorted(features))}")
         kind = CheckedAssembly if "references" in features else Assembly
-        self.network = Network(self._config(), rng, SharingAssembly if "one-process" in features else kind)
+        self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.is_active, self.has_faults, self.has_outages, self.pace_s = True, True, False, 1
         self.deliveries, self.crashes, self.upheavals = 0, 0, []
         self.history, self.token_s = History([Edition({"boss": Rights()}, {"boss": "boss"})]), rng.choice((4, 3600))
@@ -67,6 +67,7 @@ class Run:
         sizes = {one: 1 + self.sometimes("wide", 0.6) for one in ("access_points", "matchers", "exit_points")}
         sizes = {} if "one-process" in features else sizes | {"connection_points": rng.choice((1, 2, 2, 2, 3))}
         self.note(f"layers: {sizes}")
+        has_output = "output" in features or {"fleet", "replay"} <= features
         return config.Config(
             layers=config.Layers(**sizes),
             mqtt=config.MqttSettings(payloads=PAYLOAD_RULES, will_hold_s=WILL_HOLD_S),
@@ -77,7 +78,7 @@ class Run:
             processes=config.ProcessSettings(split_after_s=0.01, merge_after_s=0.01),
             durable=config.Durable(publisher_away_s=10 if "ageing" in features else 3600),
             folding=config.FoldingSettings(divide_keys=rng.choice((1, 8))),
-            output=config.OutputSettings(path="output", all=True) if "output" in features else config.OutputSettings(),
+            output=config.OutputSettings(path="output", all=True) if has_output else config.OutputSettings(),
         )
 
     def close(self):
@@ -165,6 +166,9 @@ class Run:
 
     async def play(self):
         await self.until(lambda: self.network.assembly.serving, lambda: "the cluster does not start")
+        if self.sometimes("workers", 0.7):
+            self.network.request("scale", workers=self.rng.choice((2, 2, 3)))
+            await self.until(lambda: self.network.assembly.coordinator.calm, lambda: "the workers do not start")
         if "users" in self.features:
             await self.install(self.history[0])
         async with asyncio.timeout(10 * PATIENCE_S), asyncio.TaskGroup() as self._group:
@@ -175,6 +179,8 @@ class Run:
             await self.settled(lambda: self._unrest() or self.moves.unrest())
             if isinstance(self.network.assembly, CheckedAssembly):
                 self.network.assembly.check_sent()
+            if "workers" in self.features:
+                self.network.assembly.check_placement()
             for task in self._tasks:
                 task.cancel()
 

@@ -36,6 +36,7 @@ class Run:
         self.rng = rng = random.Random(seed)
         self._loop, self._trace = asyncio.get_running_loop(), trace
         self._spreads = rng.random() < 0.7  # a packed cluster has its whole view on one machine
+        self._has_workers = seed % 4 == 3
         self.config = Config(
             layers=Layers(
                 connection_points=rng.choice((2, 3)),
@@ -86,7 +87,7 @@ class Run:
     def _scale(self):
         rng, leader = self.rng, self.site.leader
         sizes = rng.choice(("connection_points", "access_points", "matchers", "exit_points"))
-        request = {sizes: rng.randint(1, 3)}
+        request = {"workers" if self._has_workers else sizes: rng.randint(1, 3)}
         self.note(f"the cluster is scaled: {request}")
         leader.feed(Received(Peer(OPERATOR, 0), OperatorRequest("scale", msgspec.json.encode(request))))
 
@@ -155,6 +156,8 @@ class Run:
         slices = [one for one in site.running if one is not site.leader]
         if sorted((one.peer, one.incarnation) for one in slices) != sorted(members):
             return False
+        placed = {(name, one.machine) for one in slices if (name := site.leader.handler.process_of(one.peer))}
+        require(len(placed) == len(dict(placed)), f"safety: a process is on two machines: {slices}")
         points = [one for one in slices if one.peer.layer == CONNECTION_POINT]
         machines = {one.machine for one in points}
         return all(one.is_ready for one in points) and (not self._spreads or len(machines) == min(len(points), 3))
@@ -163,6 +166,9 @@ class Run:
 
     async def play(self):
         await self.until(self.site.ready, lambda: "the cluster does not start")
+        if self._has_workers:
+            self._scale()
+            await self.until(self._is_whole, lambda: "the workers do not start")
         async with asyncio.TaskGroup() as self.group:
             self._reading = []
             self._receive(Reader(self, "reader", self._read))

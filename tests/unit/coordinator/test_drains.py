@@ -425,3 +425,20 @@ async def test_ports_that_are_shared_by_default_pin_slot_zero_only_on_several_ma
         record.join = msgspec.structs.replace(record.join, client_address="h:7400", shared_client_address="h:7400")
         shared.stored.client_addresses[0] = record.join.client_addresses
         assert site.coordinator.drains.is_pinned(record.node) == is_pinned
+
+
+@pytest.mark.full
+@conversation
+async def test_workers_spread_over_machines_and_are_drained_whole(monkeypatch):
+    async with Site(monkeypatch) as site, site.load():
+        sizes = dict.fromkeys(SIZES, 3)
+        await site.admin.scale(workers=3)
+        await site.settled(sizes)
+        assert [len(site.on(name)) for name in "abc"] == [4, 4, 4]
+        await site.admin.drain("ip-b")
+        await site.settled(sizes)
+        assert sorted(len(site.on(name)) for name in "abc") == [0, 4, 8]
+        site.ask("drain", {"action": "undo", "node": "ip-b"})
+        await site.until(lambda: [len(site.on(name)) for name in "abc"] == [4, 4, 4])
+        await site.after(3000)
+        assert (site.coordinator.status()["workers"], len(await site.admin.transitions())) == (3, 3)

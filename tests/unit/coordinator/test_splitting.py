@@ -2,77 +2,36 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 import msgspec
 import pytest
 
 from autoscaler.inputs.observer import Observer
-from cluster.config import Config, Layers, ProcessSettings, RaySettings, StoreSettings, config_from
+from cluster.config import Config, Layers, RaySettings, StoreSettings, config_from
 from cluster.config.changes import fingerprints
 from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.errors import ConfigError
 from cluster.messages import (
-    DATA_LAYERS,
     Died,
     Kill,
     Log,
     OperatorRequest,
-    Peer,
-    Report,
     Spawn,
     SpawnFailed,
     Stop,
 )
 from tests.support.cluster.coordinator import Control
-
-CP, AP, M0, EP = [Peer(layer, 0) for layer in DATA_LAYERS]
-MB = 1 << 20
-
-
-def configured(placement="auto", **sections):
-    return Config(processes=ProcessSettings(placement=placement, split_after_s=2, merge_after_s=20), **sections)
-
-
-def cluster(placement="auto", **sections):
-    return Control(configured(placement, **sections), can_share=True).serve()
-
-
-def groups(control):
-    """Return the numbers of slices in the processes, largest first."""
-    names = [control.machine.process_of(peer) or peer for peer, _ in control.machine.processes()]
-    return sorted(Counter(names).values(), reverse=True)
-
-
-def load(control, cores, seconds, *, machine_cores=4, settles=True, movable=0.6):
-    """Let each process use this many cores. Every slice reports the values of its whole process."""
-    for _ in range(seconds):
-        control.pass_ms(1000)
-        for peer, record in list(control.machine._shared.records.items()):
-            if record.join is not None:
-                last = record.measured or Report(0, {"cpu_us": 0}, {}, [], None)
-                counters = {"cpu_us": last.counters["cpu_us"] + int(cores * 1e6), "resident_bytes": 400 * MB}
-                share = 1 - movable if peer == CP else movable / 3
-                counters["useful_us"] = last.counters.get("useful_us", 0) + int(share * cores * 1e6)
-                at_ms = last.at_ms + 1000
-                control.say(peer, Report(at_ms, counters, {}, [], None, [], (2000 * at_ms, machine_cores)))
-        while settles and control.answer():
-            pass
-
-
-def history(control):
-    return [(one["placement"], one["state"]) for one in control.ask("transitions")["operations"]]
-
-
-def taken(control, kind):
-    return [one for one in control.take() if isinstance(one, kind)]
-
-
-def split_cluster():
-    control = cluster()
-    load(control, 1.0, 5)
-    assert groups(control) == [1, 1, 1, 1]
-    return control
+from tests.unit.coordinator.processes_support import (
+    CP,
+    M0,
+    MB,
+    cluster,
+    configured,
+    groups,
+    history,
+    load,
+    split_cluster,
+    taken,
+)
 
 
 @pytest.mark.parametrize(
