@@ -91,7 +91,7 @@ def plan_between(
     machines: list[tuple[int, ...]], measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], *limits: float
 ) -> dict[int, list[Share]]:
     """Return what `plan_shares` would plan if each machine's slots were level already."""
-    level, level_busy, hot = {}, {}, hot_slots(measured)
+    level, level_busy, hot = dict[int, LoadMeasured](), dict[int, float](), hot_slots(measured)
     for slots in filter(None, (set(one).difference(hot) for one in machines)):
         load, noise = fmean(measured[slot].load for slot in slots), fmean(measured[slot].noise for slot in slots)
         level |= dict.fromkeys(slots, LoadMeasured(0, 0, load, 0, noise / len(slots) ** 0.5))
