@@ -97,18 +97,14 @@ class Fleet:
 async def _spread(cluster: Processes, fleet: Fleet) -> None:
     """Publish slowly until the connection points have about equally many keys."""
     async with asyncio.timeout(TIMEOUT_S):
-        while True:
-            members = [one for one in cluster.status()["members"] if one["layer"] == CONNECTION_POINT]
-            rows = [one["counters"].get("fold_rows", 0) for one in members]
-            if min(rows) > 0.8 * max(rows):
-                return
+        while not cluster.has_spread_keys():
             await fleet.publish(seconds=0.001)
             await asyncio.sleep(0.5)
 
 
 async def measure(cluster: Processes, options: argparse.Namespace) -> dict[str, object]:
     """Return the capacity in readings per second of whole cores, and the busiest slices' CPU time per reading."""
-    urls = [f"kittiwake://{address}" for peer, address in cluster.addresses.items() if peer.layer == CONNECTION_POINT]
+    urls = [f"kittiwake://{row['client_address']}" for row in cluster.connection_points()]
     async with contextlib.AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(connect(urls[one % len(urls)])) for one in range(PUBLISHERS + 1)]
         await clients[0].define("warm", RULE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -18,15 +19,16 @@ from bench.common.environment import environment
 from bench.sweep.clients import FRAME, SweepError
 from bench.sweep.load import make_load
 from bench.sweep.plot import draw
-from bench.sweep.report import compare, label, summarise, table
+from bench.sweep.report import compare, summarise, table
+from bench.sweep.runner import ROOT, Runner
 from bench.sweep.size import Size, parse_size
-from bench.sweep.trial import Round, Trial
-from bench.sweep.worker import ROOT, Worker
+from bench.sweep.trial import MQTT, PERSISTENT, Round, Trial
 from bench.workloads import NAMES
 from cluster.helpers.resources import whole_cores
 from cluster.messages import SUBSCRIPTION_BITS
 
 SIZES = ("1-1-1-1", "1-1-8-1", "1-1-8x1-1", "2-2-2-2", "8-8-8-8")
+METHODS = {"processes": "measured in real time", "slowed": "measured in slowed time, as if each process had a core"}
 
 
 def _size(text: str) -> Size:
@@ -43,21 +45,30 @@ def _positive(text: str) -> int:
 
 
 def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespace:
-    """Parse the command line, and choose the default method and CPU share for the given number of cores."""
+    """Parse the command line, and choose the default method for the given number of cores."""
     parser = argparse.ArgumentParser(
         "python -m bench.sweep", description=bench.sweep.__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--workload", choices=NAMES, default="geofence")
+    add("--workload", choices=(MQTT, PERSISTENT, *NAMES), default="geofence", help="all but two use the SDK")
     add("--sizes", type=_size, nargs="+", default=list(map(parse_size, SIZES)), help="the first is the reference")
     add("--subscriptions", type=_positive, nargs="+", default=[100_000], help="the JSON key `sizes` describes the last")
     add("--publishers", type=_positive, default=64, help="1 for one fast publisher")
     add("--subscribers", type=_positive, default=16, help="1 for one large subscriber")
-    add("--method", choices=("projected", "processes"))
-    add("--share", type=float, help="fraction of a core per process (default: as much as fits the machine)")
-    add("--rounds", type=_positive, default=5, help="measured rounds, after one warm-up round")
-    add("--publications", type=_positive, default=16_384, help="publications per round with --method projected")
-    add("--seconds", type=float, default=4.0, help="length of a round with --method processes")
+    add("--devices", type=_positive, default=2000, help="MQTT devices per connection point")
+    add("--method", choices=(*METHODS, "projected"), help="default: processes if there are enough cores, else slowed")
+    add("--factor", type=_positive, help="how many times slower the clocks run (default: what each size needs)")
+    add("--share", "--publications", dest="retired", help=argparse.SUPPRESS)
+    add("--rounds", type=_positive, default=3, help="measured rounds, after one warm-up round")
+    add(
+        "--seconds",
+        type=float,
+        help=f"length of a round on the cluster's clock (default: 0.5, or 1.6 for {PERSISTENT})",
+    )
+    add("--output", action="store_true", help="write the matched output to disk")
+    add("--check", action="store_true", help="check slowed time: measure each size in real time as well")
+    add("--mosquitto", action="store_true", help="measure Mosquitto in the same run")
+    add("--profile", metavar="PREFIX", help="write cProfile's statistics of slot 0 to PREFIX.SIZE.LAYER")
     add("--frames", type=_positive, default=16, help=f"distinct frames, of {FRAME} publications each")
     add("--baseline", type=Path, metavar="DIR", help="another checkout to measure in the same run")
     add("--baseline-sizes", type=_size, nargs="+", help="by default the first of --sizes")
@@ -66,10 +77,14 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     options = parser.parse_args(arguments)
     if options.baseline is None and options.baseline_sizes:
         parser.error("--baseline-sizes needs --baseline")
-    if options.baseline is not None and not (options.baseline / "cluster" / "role.py").is_file():
-        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake")
-    if options.share is not None and (not 0 < options.share <= 1 or options.method == "projected"):
-        parser.error("--share must be above 0 and at most 1, and applies to --method processes")
+    if options.baseline is not None and not (options.baseline / "actors/runtime/handover.py").is_file():
+        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake that can run in one process")
+    if options.workload in (MQTT, PERSISTENT):
+        options.publishers, options.subscriptions = options.devices, [options.subscribers]
+    elif options.mosquitto:
+        parser.error("--mosquitto needs an MQTT workload")
+    if options.seconds is None:
+        options.seconds = 1.6 if options.workload == PERSISTENT else 0.5
     if not 0 < options.seconds < float("inf"):
         parser.error("--seconds must be positive")
     if max(options.subscriptions) > options.subscribers << SUBSCRIPTION_BITS:
@@ -77,38 +92,60 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     if options.plot is not None and not options.plot.parent.is_dir():
         parser.error(f"--plot: there is no directory {options.plot.parent}")
     options.baseline_sizes = [] if options.baseline is None else options.baseline_sizes or options.sizes[:1]
-    # One core is left for the load generator, the coordinator and the throttle.
-    share = min(max(cores - 1, 0.5) / max(size.slices for size in options.sizes + options.baseline_sizes), 1.0)
-    options.method = options.method or ("processes" if share == 1 or options.share else "projected")
-    options.share = 1.0 if options.method == "projected" else options.share or round(share, 4)
+    needed = max(size.cores for size in options.sizes + options.baseline_sizes)
+    if options.retired or options.method == "projected" or (options.method == "processes" and needed > cores):
+        print("bench.sweep: using slowed time, which replaces the projection and the throttle", file=sys.stderr)
+        options.method = "slowed"
+    # One core is left for the load generator and the coordinator.
+    options.method = options.method or ("slowed" if needed >= cores or options.check or options.factor else "processes")
+    if options.factor == 1 or (options.method == "processes" and (options.check or options.factor)):
+        parser.error("--check and --factor apply to slowed time, and the factor is at least 2")
+    if options.check and needed > cores:
+        parser.error(f"--check needs a core for each process: {needed}, and this machine has {cores}")
     return options
+
+
+def _trial(options: argparse.Namespace, group: str, size: Size) -> Trial:
+    # Half of the machine stays idle, so that processes rarely wait for a real core. The load generator is one process,
+    # and may have half as much work as the cluster, or several times as much as Mosquitto.
+    cores = 6 if group == "mosquitto" else size.cores
+    factor = options.factor or math.ceil(2 * (cores + 2) / min(whole_cores(), 2))
+    if group == "real" or options.method == "processes":
+        factor = 1
+    settings = (options.workload, options.publishers, options.subscribers, options.seconds, factor, options.output)
+    return Trial(size, *settings, options.profile if group == "sizes" else None, group == "mosquitto")
 
 
 def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
     """Measure the throughput of all cluster sizes with one number of subscriptions. Raises SweepError."""
-    settings = (options.method, options.publishers, options.subscribers, options.publications, options.seconds)
-    groups = {"sizes": (ROOT, options.sizes)}
-    if options.baseline is not None:
-        groups = {"baseline": (options.baseline.resolve(), options.baseline_sizes)} | groups
+    groups = {
+        "sizes": options.sizes,
+        "real": options.sizes if options.check else [],
+        "baseline": options.baseline_sizes,
+        "mosquitto": [parse_size("w1")] if options.mosquitto else [],
+    }
     rounds: dict[str, dict[Size, list[Round]]] = {group: {} for group in groups}
     with ExitStack() as stack:
         load = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "load"
-        load.write_bytes(msgspec.msgpack.encode(make_load(options.workload, subscriptions, options.frames * FRAME)))
-        workers: list[tuple[Worker, list[Round]]] = []
-        for group, (checkout, sizes) in groups.items():
+        if options.workload in NAMES:
+            load.write_bytes(msgspec.msgpack.encode(make_load(options.workload, subscriptions, options.frames * FRAME)))
+        runners: list[tuple[Runner, list[Round]]] = []
+        for group, sizes in groups.items():
+            checkout = options.baseline.resolve() if sizes and group == "baseline" else ROOT
             for size in dict.fromkeys(sizes):
-                worker = stack.enter_context(closing(Worker(Trial(size, *settings, options.share), checkout, load)))
-                workers.append((worker, rounds[group].setdefault(size, [])))
-                if len(workers) >= whole_cores():
-                    workers[-whole_cores()][0].wait()  # as many start at once as there are cores
-        for worker, _ in workers:
-            worker.wait()
-        for worker, _ in workers:
-            worker.round()
-        for worker, measured in workers * options.rounds:
-            measured.append(worker.round())
-    results = {group: summarise(own) for group, own in rounds.items()}
-    compare(results["sizes"], results.get("baseline", {}))
+                runner = stack.enter_context(closing(Runner(_trial(options, group, size), checkout, load)))
+                runners.append((runner, rounds[group].setdefault(size, [])))
+                if len(runners) >= whole_cores():
+                    runners[-whole_cores()][0].wait()  # as many start at once as there are cores
+        for runner, _ in runners:
+            runner.wait()
+        for runner, _ in runners:
+            runner.round()
+        for runner, measured in runners * options.rounds:
+            measured.append(runner.round())
+    results = {group: summarise(own) for group, own in rounds.items() if own}
+    for group in results.keys() - {"sizes"}:
+        compare(results["sizes"], results[group], group)
     return results
 
 
@@ -121,10 +158,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     document = {
         "workload": options.workload,
         "method": options.method,
-        "result": label(options.method, options.share),
-        "share": options.share,
+        "result": METHODS[options.method],
+        "share": 1.0,
         "publishers": options.publishers,
         "subscribers": options.subscribers,
+        "output": options.output,
         "rounds": options.rounds,
         "subscriptions": options.subscriptions[-1],
         **sweeps[str(options.subscriptions[-1])],

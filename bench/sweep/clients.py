@@ -15,6 +15,8 @@ from cluster.wire.columns import UINT32, Column, pack, ranges, starts, u32
 
 FRAME = 256
 """Publications in a frame."""
+WINDOW = 8192
+"""Publications that one publisher may have in flight."""
 _RECEIVE_WINDOW = 65_536
 
 
@@ -47,6 +49,9 @@ class _Expected:
 class Clients:
     """Encodes the frames that all clients send, and decodes the broker's replies. Does no I/O."""
 
+    step = FRAME
+    """The number of publications that one call of `publish` sends."""
+
     def __init__(self, load: Load, publishers: int, subscribers: int) -> None:
         self.subscribers = range(subscribers)
         self.publishers = range(subscribers, subscribers + publishers)
@@ -73,6 +78,14 @@ class Clients:
         self._checked = dict(self.sent)
 
     @property
+    def published(self) -> int:
+        return sum(self.sent.values())
+
+    @property
+    def completed(self) -> int:
+        return sum(self.acknowledged.values())
+
+    @property
     def notifications(self) -> int:
         return sum(self._consumed)
 
@@ -85,8 +98,10 @@ class Clients:
         return encode_frame(frames.Hello(1, str(client), 1, _RECEIVE_WINDOW))
 
     def publish(self, client: int) -> bytes:
-        """Return the publisher's next frame."""
+        """Return the publisher's next frame, or nothing if its window is full."""
         sent = self.sent[client]
+        if sent - self.acknowledged[client] + FRAME > WINDOW:
+            return b""
         self.sent[client] += FRAME
         at = (client + sent // FRAME) % len(self._frames)
         self._due += self._frame_notifications[at]
@@ -94,8 +109,6 @@ class Clients:
 
     def receive(self, client: int, data: bytes) -> bytes:
         """Process bytes from the broker and return the client's reply, which may be empty. Raises SweepError."""
-        if not data:
-            raise SweepError(f"the connection of client {client} was closed")
         pong = consumed = b""
         for frame in map(decode_server_frame, self._readers[client].feed(data)):
             if isinstance(frame, frames.Notify):

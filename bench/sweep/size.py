@@ -1,4 +1,7 @@
-"""Parses cluster sizes. `2-1-4-3` means 2 connection points, 1 access point, 4 matchers and 3 exit points."""
+"""Parses cluster sizes. `2-1-4-3` means 2 connection points, 1 access point, 4 matchers and 3 exit points.
+
+`w8` means eight workers: processes that each have one slice of every layer.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ _SIZE = re.compile(f"{_NUMBER}-{_NUMBER}-(?:{_NUMBER}x)?{_NUMBER}-{_NUMBER}")
 
 
 class Size(NamedTuple):
-    """The number of processes in each layer. `name` is the size as written on the command line."""
+    """The number of slices in each layer. `name` is the size as written on the command line."""
 
     name: str
     connection_points: int
@@ -39,9 +42,19 @@ class Size(NamedTuple):
     def slices(self) -> int:
         return self.connection_points + self.access_points + self.matchers + self.exit_points
 
+    @property
+    def has_workers(self) -> bool:
+        return self.name.startswith("w")
+
+    @property
+    def cores(self) -> int:
+        return self.connection_points if self.has_workers else self.slices
+
 
 def parse_size(text: str) -> Size:
+    if re.fullmatch(f"w{_NUMBER}", text):
+        return parse_size("-".join([text[1:]] * 4))._replace(name=text)
     found = _SIZE.fullmatch(text)
     if found is None:
-        raise ValueError(f"{text!r} is not a size: write 1-1-4-1 for four matcher copies, 1-1-4x1-1 for partitions")
+        raise ValueError(f"{text!r} is not a size: write w4 for workers, 1-1-4-1 for copies, 1-1-4x1-1 for partitions")
     return Size(text, *(int(number or 1) for number in found.groups()))

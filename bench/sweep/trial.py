@@ -1,4 +1,4 @@
-"""Cluster setup and result types shared by both ways to measure throughput, `processes` and `projected`."""
+"""The settings and results of measuring one cluster size."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Any
 
 import msgspec
 
-from bench.sweep.clients import Clients, SweepError
+from bench.sweep.clients import WINDOW, Clients
+from bench.sweep.devices import CONDITIONS
 from bench.sweep.size import Size
 from cluster.config import Config, config_from
-from cluster.messages import CONNECTION_POINT, DATA_LAYERS, SUBSCRIPTION_BITS, Peer, client_key
+from cluster.messages import MATCHER, SUBSCRIPTION_BITS, client_key
 from cluster.role import Role
 
-WINDOW = 8192
-"""Publications that one publisher may have in flight."""
+MQTT, PERSISTENT = "mqtt", "mqtt-persistent"
 _NEVER_MS = 3_600_000
 
 
@@ -22,80 +22,72 @@ class Trial(msgspec.Struct):
     """The settings for measuring one cluster size."""
 
     size: Size
-    method: str
+    workload: str
     publishers: int
+    """The number of SDK publishers, or of MQTT devices per connection point."""
     subscribers: int
-    round_publications: int
-    """Publications per measurement when throughput is estimated from CPU time (the `projected` method)."""
     round_s: float
-    """Seconds per measurement when throughput is measured with real processes (the `processes` method)."""
-    share: float
-    """The fraction of a core that each process may use."""
+    factor: int
+    """How many times slower than real time the clocks run."""
+    has_output: bool
+    profile: str | None = None
+    is_mosquitto: bool = False
+
+    @property
+    def is_mqtt(self) -> bool:
+        return self.workload in (MQTT, PERSISTENT)
+
+    @property
+    def flight_s(self) -> float:
+        """The duration of work to keep in flight. A persistent message takes about four times as much work."""
+        return 0.2 if self.workload == PERSISTENT else 0.05
 
 
 class Round(msgspec.Struct):
     """The results of one throughput measurement of one cluster size."""
 
     publications_per_second: float
-    layer_us: dict[str, float]
-    """The CPU time of each layer's busiest process, per publication that enters the cluster."""
-    total_us: dict[str, float]
-    """The CPU time of all processes of each layer, per publication."""
+    process_us: dict[str, list[float]]
+    """The CPU time of each process per publication that enters the cluster, by layer or under "worker"."""
     notifications_per_publication: float
-    partitions: int
-    copies: int
+    latency_ms: float
 
 
-def configure(size: Size, directory: str) -> tuple[Config, int, int]:
-    """Return the configuration of a cluster size, and its matcher partition and copy counts. Raises SweepError."""
-    layers = {
-        "connection_points": size.connection_points,
-        "access_points": size.access_points,
-        "matchers": size.partitions,
-        "exit_points": size.exit_points,
-    }
-    if hasattr(Config().layers, "matcher_copies"):
-        layers["matcher_copies"] = size.copies
-    elif "x" in size.name and size.copies > 1:
-        raise SweepError("this checkout has no matcher copies")
-    else:
-        layers["matchers"] = size.matchers
+def configure(trial: Trial, directory: str) -> Config:
+    size = trial.size
     document = {
         "data_directory": directory,
-        "layers": layers,
+        "layers": {
+            "connection_points": size.connection_points,
+            "access_points": size.access_points,
+            "matchers": size.partitions,
+            "matcher_copies": size.copies,
+            "exit_points": size.exit_points,
+        },
         "client_port": {"host": "127.0.0.1", "port": 0, "shared": False},
-        "mqtt": {"enabled": False},
+        "mqtt": {"port": 0} if trial.is_mqtt else {"enabled": False},
         "metrics": {"enabled": False},
-        "flow": {"publish_window": WINDOW, "publish_first_window": WINDOW},
+        "flow": {} if trial.is_mqtt else {"publish_window": WINDOW, "publish_first_window": WINDOW},
+        "output": {"path": f"{directory}/output"} if trial.has_output else {},
+        "conditions": CONDITIONS if trial.workload == PERSISTENT else {},
+        "folding": {"divide_keys": min(trial.publishers, 1000)},
         # Avoid timeouts: clients are idle while other sizes are measured, and filling an index takes seconds.
         "timing": {"client_heartbeat_ms": _NEVER_MS, "role_lost_ms": _NEVER_MS},
     }
-    return config_from(document), layers["matchers"], layers.get("matcher_copies", 1)
-
-
-def home_of(client: int, size: Size) -> Peer:
-    """Return the client's connection point."""
-    return Peer(CONNECTION_POINT, client % size.connection_points)
+    return config_from(document)
 
 
 def subscriber_keys(clients: Clients, size: Size) -> list[int]:
     """Return the cluster-wide client key of each subscriber. All subscribers must have logged in."""
-    return [client_key(home_of(one, size).slot, clients.sessions[one]) for one in clients.subscribers]
+    return [client_key(one % size.connection_points, clients.sessions[one]) for one in clients.subscribers]
 
 
-def fill(matcher: Role, forms: Sequence[bytes], keys: Sequence[int]) -> None:
-    """Insert the subscriptions that are assigned to this matcher directly into its index."""
-    machine: Any = matcher.machine
-    view, slot = machine._view, matcher.peer.slot
-    holders = getattr(view, "holders", lambda subscription: (view.owner(subscription),))
+def fill(forms: Sequence[bytes], keys: Sequence[int], roles: Mapping[str, Role]) -> None:
+    """Insert the subscriptions that are assigned to a process's matcher directly into its index."""
+    machine: Any = roles[MATCHER].machine
+    holders, slot = machine._view.holders, roles[MATCHER].peer.slot
     for at, form in enumerate(forms):
         number, subscriber = divmod(at, len(keys))
         subscription = keys[subscriber] << SUBSCRIPTION_BITS | number
         if slot in holders(subscription):
             machine.index.add_encoded(subscription, form, keys[subscriber])
-
-
-def by_layer(slice_us: Mapping[Peer, float]) -> tuple[dict[str, float], dict[str, float]]:
-    """Return, per layer, the CPU time of its busiest process and the total of all its processes."""
-    times = {layer: [us for peer, us in slice_us.items() if peer.layer == layer] for layer in DATA_LAYERS}
-    return {layer: max(own) for layer, own in times.items()}, {layer: sum(own) for layer, own in times.items()}

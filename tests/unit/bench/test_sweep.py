@@ -1,6 +1,7 @@
 """The capacity sweep: its notation, its check of deliveries, its arithmetic, and a small run of each method."""
 
 import json
+import subprocess
 import sys
 
 import pytest
@@ -8,11 +9,12 @@ from msgspec.structs import replace
 
 from bench.sweep.__main__ import main, options_of
 from bench.sweep.clients import FRAME, Clients, Load, SweepError
+from bench.sweep.devices import Devices
 from bench.sweep.plot import draw
 from bench.sweep.report import compare, summarise, table
+from bench.sweep.runner import ROOT, slow_environment
 from bench.sweep.size import Size, parse_size
 from bench.sweep.trial import Round
-from bench.sweep.worker import ROOT
 from cluster.messages import DATA_LAYERS
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
@@ -32,8 +34,10 @@ def test_a_plain_third_number_is_copies():
         ("--sizes 1-1-1", "is not a size"),
         ("--sizes 1-1-0x2-1", "is not a size"),
         ("--rounds 0", "not a positive"),
-        ("--share 2", "--share"),
-        ("--share 0.1 --method projected", "--share"),
+        ("--sizes w0", "is not a size"),
+        ("--sizes w3 --check", "a core for each"),
+        ("--sizes w1 --factor 4 --method processes", "apply to slowed"),
+        ("--mosquitto", "needs an MQTT"),
         ("--baseline /nowhere", "not a checkout"),
         ("--baseline-sizes 1-1-1-1", "needs --baseline"),
         ("--subscribers 1 --subscriptions 2000000", "at most"),
@@ -47,11 +51,22 @@ def test_bad_options_are_refused(arguments, message, capsys):
 
 @pytest.mark.parametrize(
     ("arguments", "cores", "expected"),
-    [("", 9, ("processes", 1)), ("", 8, ("projected", 1)), ("--method processes", 2, ("processes", 0.125))],
+    [("", 9, "processes"), ("", 8, "slowed"), ("--method processes", 2, "slowed"), ("--share 0.1", 9, "slowed")],
 )
-def test_processes_are_throttled_only_if_cores_are_missing(arguments, cores, expected):
-    options = options_of(f"--sizes 1-1-1-1 2-2-2-2 {arguments}".split(), cores)
-    assert (options.method, options.share) == expected
+def test_time_is_slowed_if_cores_are_missing(arguments, cores, expected):
+    assert options_of(f"--sizes w8 2-2-2-2 {arguments}".split(), cores).method == expected
+
+
+@pytest.mark.parametrize("order", [(0,), (1, 0), (0, 1, 1)])
+def test_a_lost_reordered_or_duplicate_reading_ends_the_sweep(order):
+    devices = Devices(1, 1, is_persistent=False)
+    for byte in devices.publish(1):
+        devices.receive(0, bytes([byte]))
+    devices.check()
+    packets = [devices.publish(1), devices.publish(1)]
+    devices.receive(0, b"".join(packets[at] for at in order))
+    with pytest.raises(SweepError, match="subscriber 0"):
+        devices.check()
 
 
 def notify(*rows):
@@ -107,13 +122,14 @@ def test_right_deliveries_pass_once_they_are_acknowledged():
 
 
 def rounds(*rates, busy=1.0):
-    times = [dict.fromkeys(DATA_LAYERS, 0.1) | {"matcher": busy * 1e6 / rate} for rate in rates]
-    return [Round(rate, us, us, 9.0, 1, 1) for rate, us in zip(rates, times, strict=True)]
+    times = [dict.fromkeys(DATA_LAYERS, (0.1,)) | {"matcher": [busy * 1e6 / rate]} for rate in rates]
+    return [Round(rate, us, 9.0, 50) for rate, us in zip(rates, times, strict=True)]
 
 
 @pytest.mark.full
 def test_results_table_and_plot(tmp_path):
-    measured = {"1-1-1-1": rounds(90, 100, 500), "4-4-4-4": rounds(250), "1-1-1-2": rounds(100, busy=0.5)}
+    measured = {"1-1-1-1": rounds(90, 100, 500), "4-4-4-4": rounds(180, 250, 1500), "w1": rounds(45, 50, 250)}
+    measured["1-1-1-2"] = rounds(90, 100, 500, busy=0.5)
     results = summarise({parse_size(name): own for name, own in measured.items()})
     baseline = summarise({parse_size("1-1-1-1"): rounds(50)})
     compare(results, baseline)
@@ -121,9 +137,10 @@ def test_results_table_and_plot(tmp_path):
     assert (first["publications_per_second"], first["range"], first["against_baseline"]) == (100, [90, 500], 2)
     assert (grown["speedup"], grown["efficiency"], grown["karp_flatt"]) == (2.5, 0.625, 0.2)
     assert results["1-1-1-2"]["efficiency"] == 0.5
+    assert (grown["speedup_range"], grown["per_core_against_w1"]) == ([2, 3], 0.312)
     assert grown["limiting_layer"] == "matcher"
     sweeps = {"10": {"sizes": results, "baseline": baseline}, "100": {"sizes": results}}
-    document = {"workload": "geofence", "result": "projected", "sizes": results, "by_subscriptions": sweeps}
+    document = {"workload": "geofence", "result": "slowed", "sizes": results, "by_subscriptions": sweeps}
     assert [line.split()[1] for line in table(document).splitlines() if "NOT SATURATED" in line] == ["1-1-1-2"] * 2
     pytest.importorskip("matplotlib")
     draw(document, tmp_path / "sweep.svg")
@@ -132,32 +149,59 @@ def test_results_table_and_plot(tmp_path):
     assert "no such sizes" not in picture
 
 
-@pytest.mark.full
-@pytest.mark.skipif(sys.platform != "linux", reason="the throttle needs Linux")
-def test_throttled_processes_deliver_what_the_oracle_expects(capsys):
-    main([*SMALL, "--sizes", "2-1-2-1", "--share", "0.5", "--seconds", "0.2", "--json"])
-    document = json.loads(capsys.readouterr().out)
-    assert document["result"].startswith("measured with real processes at 0.5")
-    assert document["sizes"]["2-1-2-1"]["notifications_per_publication"] > 0
+BUSY_THREAD = """
+import ctypes, select, threading, time
+def work():
+    while time.thread_time() < 0.02: pass
+clock = ctypes.CDLL(None)
+clock.set_clock(ctypes.c_long(time.monotonic_ns()), ctypes.c_long(10))
+began = time.clock_gettime(time.CLOCK_BOOTTIME)  # this clock is not slowed
+clock.pace()
+(thread := threading.Thread(target=work)).start()
+thread.join()
+select.epoll().poll(0)
+threading.Event().wait(0.01)
+print(time.clock_gettime(time.CLOCK_BOOTTIME) - began)
+"""
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="the sweep needs Linux")
 
 
 @pytest.mark.full
-def test_a_baseline_runs_its_own_broker_even_with_the_older_module_layout(capsys, tmp_path):
-    for package in ("cluster", "autoscaler"):
-        (tmp_path / package).symlink_to(ROOT / package)
+@needs_linux
+def test_slowed_time_stretches_timeouts_and_the_work_of_other_threads(tmp_path):
+    took_s = subprocess.check_output([sys.executable, "-c", BUSY_THREAD], env=slow_environment(tmp_path))
+    assert float(took_s) > 0.28  # a lower bound, which a busy machine cannot break
+
+
+@pytest.mark.full
+@needs_linux
+def test_a_baseline_runs_its_own_broker_and_both_deliver_what_the_oracle_expects(capsys, tmp_path):
     (tmp_path / "actors").mkdir()
-    older_layout = {
-        "__init__.py": "",
-        "start.py": "start_coordinator = start_role = None",
-        "processes.py": f"leave = None\ndef prepare_process(): open({str(tmp_path / 'imported')!r}, 'w').close()",
-    }
-    for name, source in older_layout.items():
-        (tmp_path / "actors" / name).write_text(source)
-    sizes = ["--sizes", "2-2-2x1-2", "--baseline", str(tmp_path)]
-    main([*SMALL, *sizes, "--method", "projected", "--publications", "2048", "--json"])
+    for path in [ROOT / "cluster", ROOT / "autoscaler", *ROOT.glob("actors/[a-z]*")]:
+        (tmp_path / path.relative_to(ROOT)).symlink_to(path)
+    (tmp_path / "actors/__init__.py").write_text(f"open({str(tmp_path / 'imported')!r}, 'w').close()")
+    sizes = ["--sizes", "2-1-2x1-1", "--baseline", str(tmp_path), "--baseline-sizes", "w2"]
+    main([*SMALL, *sizes, "--factor", "2", "--seconds", "0.1", "--json"])
     document = json.loads(capsys.readouterr().out)
     assert (tmp_path / "imported").exists()
-    assert document["result"].startswith("projected")
-    ours, theirs = document["sizes"]["2-2-2x1-2"], document["baseline"]["2-2-2x1-2"]
-    assert ours["notifications_per_publication"] == theirs["notifications_per_publication"] > 0
-    assert ours["against_baseline"] > 0
+    assert "slowed time" in document["result"]
+    assert document["sizes"]["2-1-2x1-1"]["notifications_per_publication"] > 0
+    assert document["baseline"]["w2"]["limiting_layer"] == "worker"
+
+
+@needs_linux
+@pytest.mark.parametrize(
+    ("arguments", "groups"),
+    [
+        pytest.param("mqtt --sizes w2 --devices 50", {"sizes"}, marks=pytest.mark.full),
+        pytest.param(
+            "mqtt-persistent --sizes w2 --devices 600 --check --mosquitto",
+            {"sizes", "real", "mosquitto"},
+            marks=pytest.mark.slow,
+        ),
+    ],
+)
+def test_each_reading_of_a_device_reaches_one_subscriber(arguments, groups, capsys):
+    main([*SMALL, *f"--factor 2 --seconds 0.1 --json --workload {arguments}".split()])
+    document = json.loads(capsys.readouterr().out)
+    assert {document[group].popitem()[1]["notifications_per_publication"] for group in groups} == {1}

@@ -1,0 +1,117 @@
+"""The MQTT workloads: devices send single readings in turn, and each reading matches one subscriber's range."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections import defaultdict
+from operator import itemgetter
+
+from bench.devices.clients import CONNACK, CONNECT, PUBACK, PUBLISH, SUBACK, SUBSCRIBE, mqtt_packet, mqtt_text
+from bench.sweep.clients import SweepError
+from cluster.users.secrets import made_secret, stored_secret
+
+SECRET = made_secret(bytes(20))
+USERS = {
+    "roles": {"all": {"publish": "all", "receive": "all"}},
+    "users": {"fleet": {"role": "all", "secrets": [stored_secret(SECRET)]}},
+}
+CONDITIONS = {"hot": "temperature is number then when temperature > 30 silent 1d per topic"}
+FLAPPING = 997
+"""One of this many devices starts or ends an alarm with each of its readings."""
+RANGE = 100
+"""The number of values in a subscriber's range."""
+
+
+class Devices:
+    """The MQTT 3.1.1 counterpart of `Clients`. The subscribers come first, and the last of them may receive alarms.
+
+    Args:
+        is_persistent: Whether all clients log in, have persistent sessions and use QoS 1.
+        has_filters: Whether the broker has content filters and conditions. If not, a topic level names the range.
+    """
+
+    step = 1
+
+    def __init__(self, devices: int, subscribers: int, *, is_persistent: bool, has_filters: bool = True) -> None:
+        self._qos, self._has_filters, self._ranges = int(is_persistent), has_filters, subscribers
+        self.has_alarms = is_persistent and has_filters
+        self.subscribers = range(subscribers + self.has_alarms)
+        self.everyone = range(len(self.subscribers) + devices)
+        self.publishers = self.everyone[len(self.subscribers) :]
+        self.sessions: set[int] = set()
+        self.published = self.notifications = self._acknowledged = 0
+        self._random = random.Random(1)
+        self._sent = [0] * len(self.everyone)
+        self._rests = [b""] * len(self.everyone)
+        self._due: defaultdict[int, list[bytes]] = defaultdict(list)
+        self._received: defaultdict[int, list[bytes]] = defaultdict(list)
+
+    @property
+    def completed(self) -> int:
+        return min(self.notifications, self._acknowledged) if self._qos else self.notifications
+
+    @property
+    def is_settled(self) -> bool:
+        return self.completed >= self.published and len(self._received[self._ranges]) >= len(self._due[self._ranges])
+
+    def hello(self, client: int) -> bytes:
+        flags, login = (0xC0, mqtt_text("fleet") + mqtt_text(SECRET)) if self._qos else (2, b"")
+        connect = mqtt_packet(CONNECT, mqtt_text("MQTT") + bytes([4, flags, 0, 0]) + mqtt_text(f"c-{client}") + login)
+        if client in self.publishers:
+            return connect
+        if client == self._ranges:
+            topics = "where/condition == 'hot'/#"
+        elif self._has_filters:
+            topics = f"where/no2 >= {client * RANGE} and no2 < {(client + 1) * RANGE}/devices/#"
+        else:
+            topics = f"{client}/#"
+        return connect + mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(topics) + bytes([self._qos]))
+
+    def publish(self, client: int) -> bytes:
+        self.published += 1
+        number = self._sent[client] = self._sent[client] + 1
+        no2, flaps = int(self._random.random() * RANGE * self._ranges), self.has_alarms and not client % FLAPPING
+        degrees = 31 if flaps and number % 2 else 21
+        payload = b'{"id": %d, "n": %d, "no2": %d, "temperature": %d.5}' % (client, number, no2, degrees)
+        self._due[no2 // RANGE].append(payload)
+        if flaps:
+            self._due[self._ranges].append(payload)
+        topic = mqtt_text(f"{'devices' if self._has_filters else no2 // RANGE}/device-{client}")
+        packet_id = (number % 65_535 + 1).to_bytes(2) if self._qos else b""
+        return mqtt_packet(PUBLISH | self._qos << 1, topic + packet_id + payload)
+
+    def receive(self, client: int, data: bytes) -> bytes:
+        data, at, replies = self._rests[client] + data, 0, []
+        while len(data) - at > 2:
+            kind, size, begin = data[at], data[at + 1], at + 2
+            if size & 128:
+                size, begin = size & 127 | data[begin] << 7, begin + 1
+            if len(data) < begin + size:
+                break
+            at = begin + size
+            if kind == PUBLISH | self._qos << 1:
+                begin += 2 + data[begin + 1]
+                self._received[client].append(data[begin + 2 * self._qos : at])
+                self.notifications += client < self._ranges
+                if self._qos:
+                    replies.append(mqtt_packet(PUBACK, data[begin : begin + 2]))
+            elif kind == PUBACK:
+                self._acknowledged += 1
+            elif (kind, data[at - 1]) not in ((CONNACK, 0), (SUBACK, self._qos)):
+                raise SweepError(f"client {client} received the packet {kind:#x} with {data[begin:at]!r}")
+            elif kind == SUBACK or client in self.publishers:
+                self.sessions.add(client)
+        self._rests[client] = data[at:]
+        return b"".join(replies)
+
+    def check(self) -> None:
+        for client in self._due.keys() | self._received.keys():
+            if _by_device(self._due.pop(client, [])) != _by_device(self._received.pop(client, [])):
+                raise SweepError(f"subscriber {client} received missing, duplicate, reordered or unexpected readings")
+
+
+def _by_device(payloads: list[bytes]) -> list[tuple[float, ...]]:
+    """Sort readings by device, keeping each device's order. Ignores the attributes that a condition adds."""
+    readings = json.loads(b"[%b]" % b",".join(payloads))
+    return sorted(map(itemgetter("id", "n", "no2", "temperature"), readings), key=itemgetter(0))

@@ -1,0 +1,186 @@
+"""Runs the benchmark for one cluster size in a subprocess.
+
+The subprocess imports `bench` from this checkout, and the broker from the checkout being measured. It reads its trial
+and then one empty line for each round. It answers each line with a line of JSON.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import cProfile
+import ctypes
+import gc
+import getpass
+import os
+import resource
+import subprocess
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from actors.supervision.processes import prepare_process
+from bench.common.servers import find_program, serving, unused_port
+from bench.sweep.clients import Clients, Load, SweepError
+from bench.sweep.devices import USERS, Devices
+from bench.sweep.generator import Generator
+from bench.sweep.processes import HOST, TIMEOUT_S, WORKER, Processes
+from bench.sweep.trial import PERSISTENT, Round, Trial, configure, fill, subscriber_keys
+from cluster.index import warm
+from cluster.messages import MATCHER, Peer
+from cluster.users.document import encode, users_from
+
+ROOT = Path(__file__).resolve().parents[2]
+_START = (
+    "import sys; sys.path[0] = sys.argv[1]; import bench; sys.path[0] = sys.argv[2]; "
+    "from bench.sweep.runner import serve; serve(sys.argv[3])"
+)
+_MOSQUITTO = """\
+listener {port} 127.0.0.1
+user {user}
+allow_anonymous true
+set_tcp_nodelay true
+max_inflight_messages 100
+max_queued_messages 0
+"""
+_profile = cProfile.Profile()
+
+
+def slow_environment(folder: Path) -> dict[str, str]:
+    """Return the environment variables for a new slowed clock, whose files are in `folder`. Raises SweepError."""
+    source, library = Path(__file__).with_name("slow_time.c"), folder / "slow_time.so"
+    try:
+        if not library.exists():
+            subprocess.run(["cc", "-O2", "-shared", "-fPIC", source, "-o", library, "-ldl", "-lpthread"], check=True)
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise SweepError(f"slowed time needs Linux with glibc, and a C compiler: {error}") from None
+    return {"LD_PRELOAD": str(library), "SLOW_TIME_FILE": f"{tempfile.mkdtemp(dir=folder)}/clock"}
+
+
+class Runner:
+    """The parent's handle on a runner process. `load` is the path of a file with the encoded Load."""
+
+    def __init__(self, trial: Trial, checkout: Path, load: Path) -> None:
+        self._name = "Mosquitto" if trial.is_mosquitto else f"{trial.size.name} of {checkout}"
+        command = [sys.executable, "-c", _START, str(ROOT), str(checkout), str(load)]
+        variables = os.environ | (slow_environment(load.parent) if trial.factor > 1 else {})
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables)
+        self._is_ready = False
+        self._request(msgspec.json.encode(trial))
+
+    def wait(self) -> None:
+        """Return when the cluster is ready. Raises SweepError."""
+        if not self._is_ready:
+            self._reply()
+            self._is_ready = True
+
+    def round(self) -> Round:
+        self._request(b"")
+        result = self._reply()
+        assert result is not None, "a round has a result"
+        return result
+
+    def close(self) -> None:
+        self._process.communicate()
+
+    def _request(self, line: bytes) -> None:
+        assert self._process.stdin is not None
+        with contextlib.suppress(BrokenPipeError):  # `_reply` reports a dead runner
+            self._process.stdin.write(line + b"\n")
+            self._process.stdin.flush()
+
+    def _reply(self) -> Round | None:
+        assert self._process.stdout is not None
+        line = self._process.stdout.readline()
+        reply: Round | str | None = msgspec.json.decode(line, type=Round | str | None) if line else "the runner failed"
+        if isinstance(reply, str):
+            raise SweepError(f"{self._name}: {reply}")
+        return reply
+
+
+def _pace(_roles: object) -> None:
+    ctypes.CDLL(None).pace()
+
+
+def _save_profile(path: str, _roles: object) -> None:
+    _profile.dump_stats(path)
+    _profile.enable()
+
+
+def _start_mosquitto(trial: Trial, directory: str, stack: contextlib.ExitStack) -> Generator:
+    port, settings = unused_port(), Path(directory, "mosquitto.conf")
+    settings.write_text(_MOSQUITTO.format(port=port, user=getpass.getuser()))
+    command, variables = [find_program("mosquitto"), "-c", settings], os.environ | {"SLOW_TIME_PACED": "1"}
+    process = stack.enter_context(serving(command, (HOST, port), env=variables))
+    devices = Devices(
+        trial.publishers, trial.subscribers, is_persistent=trial.workload == PERSISTENT, has_filters=False
+    )
+    return Generator(trial, devices, [f"{HOST}:{port}"], {Peer(WORKER, 0): process.pid})
+
+
+def _start_cluster(trial: Trial, directory: str) -> Processes:
+    warm()
+    prepare_process()
+    users = encode(users_from(msgspec.json.encode(USERS), "users", ROOT)) if trial.workload == PERSISTENT else b""
+    cluster = Processes(configure(trial, directory), has_workers=trial.size.has_workers, users=users)
+    if trial.factor > 1:
+        cluster.call(_pace, cluster.pids)
+    elif len(cores := os.sched_getaffinity(0)) >= len(cluster.pids):
+        for core, pid in zip(sorted(cores), cluster.pids.values(), strict=False):
+            for thread in Path(f"/proc/{pid}/task").iterdir():  # a disk thread must not get a core of its own
+                os.sched_setaffinity(int(thread.name), {core})
+    return cluster
+
+
+def _connect_clients(trial: Trial, cluster: Processes, load_path: str) -> Generator:
+    addresses = [row["mqtt_address" if trial.is_mqtt else "client_address"] for row in cluster.connection_points()]
+    if not trial.is_mqtt:
+        load = msgspec.msgpack.decode(Path(load_path).read_bytes(), type=Load)
+        clients = Clients(load, trial.publishers, trial.subscribers)
+        generator = Generator(trial, clients, addresses, cluster.pids)
+        matchers = [host for host in cluster.pids if host.layer in (MATCHER, WORKER)]
+        cluster.call(partial(fill, load.forms, subscriber_keys(clients, trial.size)), matchers)
+        return generator
+    devices = Devices(trial.publishers * len(addresses), trial.subscribers, is_persistent=trial.workload == PERSISTENT)
+    generator = Generator(trial, devices, addresses, cluster.pids)
+    generator.prime()  # a device's first reading costs more, and gives the condition a key
+    deadline = time.monotonic() + TIMEOUT_S
+    while devices.has_alarms and not cluster.has_spread_keys():
+        if time.monotonic() > deadline:
+            raise SweepError("the condition was not divided evenly")
+        time.sleep(0.1)
+    return generator
+
+
+def serve(load_path: str) -> None:
+    """Run the runner's main loop until standard input is closed."""
+
+    def reply(value: Round | str | None) -> None:
+        print(msgspec.json.encode(value).decode(), flush=True)
+
+    trial = msgspec.json.decode(sys.stdin.readline(), type=Trial)
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    try:
+        with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+            if trial.is_mosquitto:
+                generator = _start_mosquitto(trial, directory, stack)
+            else:
+                cluster = stack.enter_context(contextlib.closing(_start_cluster(trial, directory)))
+                generator = _connect_clients(trial, cluster, load_path)
+            gc.disable()
+            generator.prime()
+            generator.suspend()
+            reply(None)
+            while sys.stdin.readline():
+                result = generator.round()
+                if trial.profile:
+                    for host in (host for host in cluster.pids if not host.slot):
+                        cluster.call(partial(_save_profile, f"{trial.profile}.{trial.size.name}.{host.layer}"), [host])
+                generator.suspend()
+                reply(result)
+    except (SweepError, OSError) as error:
+        reply(str(error))

@@ -1,0 +1,117 @@
+/* Slowed time, preloaded into every process of one benchmark cluster (Linux with glibc).
+
+   World time runs `factor` times slower than real time. A paced process counts the CPU time of all its threads as
+   elapsed time, and waits for world time to catch up before it polls for input. It therefore behaves as if it had
+   exactly one core, and uses at most 1/factor of a real one. All times are in nanoseconds. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <pthread.h>
+#include <semaphore.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <sys/epoll.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+#include <sys/prctl.h>
+#include <time.h>
+#include <unistd.h>
+
+#define SECOND 1000000000L
+#define LEAD 500000L /* A process this far ahead need not wait yet, so that short steps keep a warm cache. */
+#define LAG 2000000L /* A busy process that waited for a real core may make up this much. */
+#define FRESH 50000L /* The CPU clock costs a system call, so a reading is extrapolated for this long. */
+#define REAL(name) ({ static typeof(name) *real; real ?: (real = dlsym(RTLD_NEXT, #name)); })
+#define TIMESPEC(ns) (&(struct timespec){(ns) / SECOND, (ns) % SECOND})
+#define ERA shared->eras[shared->current]
+
+/* Two eras, so that no process reads the one that is being written. */
+static volatile struct { struct { long real, world, factor; } eras[2]; long current; } *shared;
+static _Atomic long offset; /* A paced process's time minus its CPU time. */
+static long is_paced, unix_offset;
+
+static long ns(const struct timespec *t) { return t->tv_sec * SECOND + t->tv_nsec; }
+static long real_ns(clockid_t id) { struct timespec t; REAL(clock_gettime)(id, &t); return ns(&t); }
+static long world(void) { typeof(ERA) era = ERA; return era.world + (real_ns(CLOCK_MONOTONIC) - era.real) / era.factor; }
+
+static long own(void) {
+    static __thread long read_at, cpu, latest;
+    if (!is_paced) return world();
+    long real = real_ns(CLOCK_MONOTONIC);
+    if (real - read_at > FRESH) read_at = real, cpu = real_ns(CLOCK_PROCESS_CPUTIME_ID);
+    return latest = MAX(latest, offset + cpu + real - read_at);
+}
+
+static void idle_until(long time) { long idle = time - own(); if (idle > 0) offset += idle; }
+static void await_world(long time) { long wait = (time - world()) * ERA.factor; if (wait > 0) nanosleep(TIMESPEC(wait), 0); }
+
+void set_clock(long time, long factor) {
+    shared->eras[!shared->current] = (typeof(ERA)){real_ns(CLOCK_MONOTONIC), time, factor};
+    shared->current = !shared->current;
+}
+
+void pace(void) {
+    prctl(PR_SET_PDEATHSIG, SIGKILL); /* A suspended process would not notice that its parent has exited. */
+    offset = world() - real_ns(CLOCK_PROCESS_CPUTIME_ID);
+    is_paced = 1;
+}
+
+__attribute__((constructor)) static void begin(void) {
+    if (shared) return;
+    int file = open(getenv("SLOW_TIME_FILE"), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    if (ftruncate(file, sizeof *shared)) abort();
+    shared = mmap(0, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    if (!ERA.factor) ERA.factor = 1;
+    unix_offset = real_ns(CLOCK_REALTIME) - real_ns(CLOCK_MONOTONIC);
+    if (getenv("SLOW_TIME_PACED")) pace();
+}
+
+int clock_gettime(clockid_t id, struct timespec *t) {
+    if (id != CLOCK_REALTIME && id != CLOCK_MONOTONIC && id != CLOCK_MONOTONIC_COARSE) return REAL(clock_gettime)(id, t);
+    begin();
+    long now = id == CLOCK_REALTIME ? world() + unix_offset : own();
+    *t = *TIMESPEC(now);
+    return 0;
+}
+
+int epoll_pwait(int set, struct epoll_event *events, int most, int ms, const sigset_t *mask) {
+    if (own() - world() > LEAD) await_world(own());
+    int found = REAL(epoll_pwait)(set, events, most, 0, mask), is_idle = !found && ms;
+    if (is_idle) found = REAL(epoll_pwait)(set, events, most, ms < 0 ? ms : MIN(ms, 1000) * ERA.factor, mask);
+    idle_until(world() - (is_idle ? 0 : LAG));
+    return found;
+}
+
+int epoll_wait(int set, struct epoll_event *events, int most, int ms) { return epoll_pwait(set, events, most, ms, 0); }
+
+/* A sync takes as long in world time as it really took. The disk would otherwise seem `factor` times faster. */
+static int slow_sync(int (*sync)(int), int file) {
+    long began = MAX(own(), world()), real = real_ns(CLOCK_MONOTONIC);
+    int result = sync(file);
+    if (!result) await_world(began + real_ns(CLOCK_MONOTONIC) - real);
+    return result;
+}
+
+int fsync(int file) { return slow_sync(REAL(fsync), file); }
+int fdatasync(int file) { return slow_sync(REAL(fdatasync), file); }
+
+/* To the kernel, a deadline from a slowed clock is in the past, so a waiting thread would spin. */
+static long real_deadline(const struct timespec *deadline, long factor) {
+    long left = ns(deadline) - own() - (ns(deadline) > unix_offset ? unix_offset : 0);
+    return real_ns(CLOCK_MONOTONIC) + MAX(left, 0) * factor;
+}
+
+int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
+    long until = real_deadline(deadline, 1); /* This is the wait for the GIL, whose holder runs at full speed. */
+    return pthread_cond_clockwait(condition, mutex, CLOCK_MONOTONIC, TIMESPEC(until));
+}
+
+int sem_clockwait(sem_t *semaphore, clockid_t id, const struct timespec *deadline) {
+    long until = real_deadline(deadline, ERA.factor);
+    return REAL(sem_clockwait)(semaphore, CLOCK_MONOTONIC, TIMESPEC(until));
+}
+
+int clock_nanosleep(clockid_t id, int flags, const struct timespec *time, struct timespec *left) {
+    long until = flags & TIMER_ABSTIME ? real_deadline(time, ERA.factor) : ns(time) * ERA.factor;
+    return REAL(clock_nanosleep)(CLOCK_MONOTONIC, flags, TIMESPEC(until), left);
+}
