@@ -15,6 +15,8 @@ from tests.sim.client import require
 class CheckedAssembly(Assembly):
     """An assembly that keeps each message between two slices, with its encoding at the time of sending."""
 
+    checks_messages = True
+
     def __init__(self, *arguments, **options) -> None:
         self._sent: dict[int, tuple[Peer, Message, bytes]] = {}
         super().__init__(*arguments, **options)
@@ -22,7 +24,7 @@ class CheckedAssembly(Assembly):
     def _put(self, sender: Peer, receiver: Peer, message: Message) -> None:
         if id(message) in self._sent:
             self._check(message)
-        elif sender.layer in DATA_LAYERS and receiver.layer in DATA_LAYERS:
+        elif self.checks_messages and sender.layer in DATA_LAYERS and receiver.layer in DATA_LAYERS:
             body = encode_message(message)
             # `==` would take a memoryview or bytearray of a buffer for bytes.
             sent, decoded = repr(message), repr(decode_message(body))

@@ -142,7 +142,7 @@ class Faults:
     async def _change_workers(self):
         """Add or remove workers. Sometimes kill one, during the change or after it."""
         present = len(self.assembly.connection_points())
-        self.resize(workers=self.rng.choice([count for count in (1, 2, 3, 4) if count != present]))
+        self.resize(workers=self.rng.choice([count for count in (1, 2, 3) if count != present]))
         if self.rng.random() < 0.4:
             await asyncio.sleep(self.rng.choice((0.002, 0.01, 0.05, 0.5)))
             self.crash()

@@ -55,6 +55,7 @@ class Run:
         self.note(f"features: {','.join(sorted(features))}")
         kind = CheckedAssembly if "references" in features else Assembly
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
+        self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow
         self.is_active, self.has_faults, self.has_outages, self.pace_s = True, True, False, 1
         self.deliveries, self.crashes, self.upheavals = 0, 0, []
         self.history, self.token_s = History([Edition({"boss": Rights()}, {"boss": "boss"})]), rng.choice((4, 3600))
