@@ -157,11 +157,13 @@ def start(
     sections: dict[str, Any] = {} if name == OWN else {"durable": {"sessions": 2 * count}}
     if options.passwords:
         sections["users"] = write_users(Path(directory, "users.yaml"), count, options.connection_points)
+    checkout = THIS_CHECKOUT if name == OWN else options.baseline
     if not options.edge:
         sections["layers"] = {"connection_points": options.connection_points}
         if name == OWN:
-            sections |= {"processes": {"placement": "separate"}, "timing": {}}
-    checkout = THIS_CHECKOUT if name == OWN else options.baseline
+            sections["timing"] = {}
+        if (checkout / "actors/runtime/handover.py").exists():  # a version without it always has separate processes
+            sections["processes"] = {"placement": "separate"}
     return own_broker("edge" if options.edge else "up", directory, None, checkout, **sections)
 
 
