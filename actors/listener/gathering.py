@@ -6,7 +6,7 @@ its own.
 
 A read is *sporadic* if it is small and its client was idle before it. Only sporadic reads are delayed, and only while
 their rate is high. No latency is added in a quiet cluster, for a high-volume client, or for a client that sends its
-next message as soon as it gets a reply.
+next message as soon as it gets a reply. One PUBACK after a delayed read waits too, so that its socket stays polled.
 
 The sockets of clients with sporadic reads are read only once per batch, where possible (`polling.py`).
 
@@ -25,6 +25,7 @@ from actors.listener import polling
 from actors.listener.client_socket import ClientSocket
 from cluster.messages import ClientBytes, ClientReads, Event
 
+PUBACK = 0x40
 SMALL_BYTES = 2048
 SILENT_US = 40_000
 """A client's small message is delayed for batching only if the client had been silent for at least this long."""
@@ -61,6 +62,8 @@ class Gathering:
         self._waiting: dict[int, ClientBytes] = {}
         self._heard_us: dict[int, int] = {}
         """Time of each connection's last read."""
+        self._was_sporadic: set[int] = set()
+        """The connections whose last read was sporadic and delayed."""
         self._timer: asyncio.Handle | None = None
         self._count = self._counted_from_us = 0
         self._is_busy = self._is_due = False
@@ -96,11 +99,15 @@ class Gathering:
                 self._waiting[connection] = ClientBytes(connection, earlier.data + data, now_us)
                 return True
             self._dispatch(self._waiting.pop(connection))
-        if len(data) > SMALL_BYTES or not (
-            self._is_behind or (silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us))
-        ):
-            self._dispatch(read)
-            return False
+        is_small = len(data) <= SMALL_BYTES
+        if is_small and silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us):
+            self._was_sporadic.add(connection)
+        else:
+            is_reply = connection in self._was_sporadic and self._is_busy and len(data) == 4 and data[0] == PUBACK
+            self._was_sporadic.discard(connection)
+            if not (is_reply or (is_small and self._is_behind)):
+                self._dispatch(read)
+                return False
         self._waiting[connection] = read
         if self._timer is None:
             self._start_round(self.wait_ms)
@@ -188,6 +195,7 @@ class Gathering:
         if self._polled is not None:
             self._polled.closed(connection)
         self._heard_us.pop(connection, None)
+        self._was_sporadic.discard(connection)
         self._pass_on(connection)
 
     def _pass_on(self, connection: int) -> None:

@@ -84,6 +84,12 @@ async def test_other_reads_do_not_wait(wait_ms, read):
 
 
 @simulated
+async def test_only_the_first_puback_after_a_delayed_read_waits():
+    gathering, _ = await busy()
+    assert [gathering.take(ClientBytes(399, b"\x40\2\0\1", NOW_US + 5000)) for _ in range(2)] == [True, False]
+
+
+@simulated
 async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_end():
     gathering, events = await busy()
     reads = [ClientBytes(0, b"first", NOW_US), ClientBytes(0, b"second", NOW_US), ClientBytes(1, b"last", NOW_US)]
