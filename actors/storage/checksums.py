@@ -144,8 +144,9 @@ def _upsert(database: sqlite3.Connection, name: str, key: Row, values: Row, rows
     """Write many rows with each statement, because `executemany` waits for the GIL after each row."""
     first = 0
     while first < len(rows):
-        # Each row count needs its own prepared statement and sqlite3 caches only 128, so counts are powers of two.
-        count = min(ROWS_PER_STATEMENT, 1 << (len(rows) - first).bit_length() - 1)
+        # Each row count needs its own prepared statement and sqlite3 caches 128, so high counts are powers of two.
+        left = len(rows) - first
+        count = left if left < 16 else min(ROWS_PER_STATEMENT, 1 << left.bit_length() - 1)
         database.execute(_insert(name, key, values, count), list(chain.from_iterable(rows[first : first + count])))
         first += count
 

@@ -254,7 +254,8 @@ class OutputWriter:
 
     def flush(self) -> list[NotStored]:
         """Write the buffered publications to the log, and return what a full disk has refused. Raises other errors."""
-        self._write()
+        if self._gathered or self._owed or self._space.cause:
+            self._write()
         refused, self._refused = self._refused, []
         return refused
 

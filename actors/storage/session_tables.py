@@ -116,22 +116,26 @@ class Changes:
         return found
 
     def _add(self, write: Write) -> None:
-        # The most frequent writes come first. Positional patterns are avoided because they are slow.
+        # These four come with every message, and a class pattern is slower than this test.
+        if type(write) is Took:
+            self._put(TOOK, (write.publisher, _blob(write.instance)), write.sequence)
+        elif type(write) is SaveSession:
+            self._put(SESSIONS, write[:1], write.state)
+        elif type(write) is Append:
+            session, first, last, entries = write
+            # The writes are read from last to first, so a later Discard is already known. A segment that it covers is
+            # never inserted.
+            is_settled = last <= self._settled.get(session, -1)
+            if not (is_settled or (first >= ASIDE and last <= self._settled_aside.get(session, -1))):
+                self._put(SEGMENTS, (session, last), first, entries)
+        elif type(write) is Discard or type(write) is DiscardAside:
+            settled = self._settled if type(write) is Discard else self._settled_aside
+            settled[write.session] = max(write.upto, settled.get(write.session, -1))
+        else:
+            self._add_other(write)
+
+    def _add_other(self, write: Write) -> None:
         match write:
-            case Took():
-                self._put(TOOK, (write.publisher, _blob(write.instance)), write.sequence)
-            case SaveSession():
-                self._put(SESSIONS, write[:1], write.state)
-            case Append():
-                session, first, last, entries = write
-                # The writes are read from last to first, so a later Discard is already known. A segment that it covers
-                # is never inserted.
-                is_settled = last <= self._settled.get(session, -1)
-                if not (is_settled or (first >= ASIDE and last <= self._settled_aside.get(session, -1))):
-                    self._put(SEGMENTS, (session, last), first, entries)
-            case Discard() | DiscardAside():
-                settled = self._settled if isinstance(write, Discard) else self._settled_aside
-                settled[write.session] = max(write.upto, settled.get(write.session, -1))
             case SaveFold():
                 session, number, removed, records = write
                 # A SaveFold removes keys and then writes records. Its steps are reversed like the writes, so that the
