@@ -8,7 +8,7 @@ A batch contains the writes of one round. A changed durable session is asked for
 often it changed (`durable/`). Valid publications are written individually (`valid/valid.py`).
 
 A change that nothing waits for does not start a batch, since each batch costs a disk sync. Such a change is written
-with the next batch, or after the next tick.
+with the next batch, or after the next tick. While batches are frequent, it may wait for one more tick.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ BACKLOG = 100_000
 
 Publishers are limited by their windows, but a client that keeps reconnecting would add to the backlog without end.
 """
+FREQUENT = 3
+"""After this many batches since the previous tick, a tick leaves the deferred changes to the batch that will follow."""
 
 # The write operations in a Store instruction. They identify a session by its number, which is never reused.
 
@@ -307,6 +309,7 @@ class Journal:
         self._actions: list[Callable[[], None]] = []
         self._batches: deque[tuple[int, _Batch]] = deque()
         self._last = 0  # the number of the last batch passed to the shell
+        self._last_at_tick = 0
         self._upto = 0  # the number of the last batch on disk
         self._due: deque[Callable[[], None]] = deque()  # its callbacks that have not finished
 
@@ -354,10 +357,14 @@ class Journal:
         (self._changed_quietly if can_wait else self._changed)[one] = None
         self.is_due |= not can_wait
 
+    def has_deferred(self, one: Journalled) -> bool:
+        return one in self._changed_quietly
+
     def tick(self) -> None:
         """Include the deferred, non-urgent changes in the next batch of disk writes."""
-        if self._changed_quietly:
+        if self._changed_quietly and self._last - self._last_at_tick < FREQUENT:
             self._changed |= self._changed_quietly
+        self._last_at_tick = self._last
         self.is_due = bool(self._writes or self._changed or self._actions)
 
     def postpone(self) -> None:

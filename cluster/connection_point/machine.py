@@ -109,6 +109,7 @@ class ConnectionPoint:
             self._turns,
             parts.publication_intake,
             self._forwarded,
+            parts.mqtt_sessions,
             SystemTopics(
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
@@ -159,7 +160,7 @@ class ConnectionPoint:
         """Handle one event, and return the resulting instructions in order."""
         parts = self.parts
         match event:
-            case Drained():  # the first four are hot, and patterns with arguments are slow
+            case Drained():  # the first five are hot, and patterns with arguments are slow
                 self._end_round(is_rested=event.rested)
             case Received():
                 self._peer_messages.take(event.peer, event.message)
@@ -167,6 +168,13 @@ class ConnectionPoint:
                 self._read((event,))
             case ClientReads():
                 self._read(event.reads)
+            case Stored():
+                # A durable session that waited for this write is marked, so that the end of the round serves it.
+                for one in parts.journal.stored(event.upto):
+                    if isinstance(one, DurableSession) and one.number in self._table.sessions:
+                        self._table.touched[one.number] = self._table.sessions[one.number]
+                        self.limit_watch.queues[one] = None
+                parts.client_departure.schedule_check()
             case Tick(now_ms, stalled_ms):
                 # A stall of this process must be known before the tick fires the timers.
                 if stalled_ms:
@@ -203,13 +211,6 @@ class ConnectionPoint:
                 self._client_names.lane_up(peer, self._out)
             case LaneDown(peer):
                 self._client_names.lane_down(peer)
-            case Stored(upto):
-                # A durable session that waited for this write is marked, so that the end of the round serves it.
-                for one in parts.journal.stored(upto):
-                    if isinstance(one, DurableSession) and one.number in self._table.sessions:
-                        self._table.touched[one.number] = self._table.sessions[one.number]
-                        self.limit_watch.queues[one] = None
-                parts.client_departure.schedule_check()
             case WritesWait(cause):
                 parts.journal.waits_for = cause
             case JournalRestored(memory, now_us):

@@ -41,6 +41,7 @@ from cluster.mqtt.packets import (
     PacketType,
     PingreqPacket,
     PingrespPacket,
+    PlainQos1,
     PubackPacket,
     PubcompPacket,
     PublishPacket,
@@ -79,6 +80,7 @@ from cluster.wire.frames import (
     Suspended,
     Welcome,
 )
+from cluster.wire.mqtt_state import SentMessage
 
 BEHIND: Final = 100
 """Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
@@ -243,6 +245,13 @@ class MqttConnection:
         self._heard = next_tick
         return self._publishing.take_reading(self._plain, data)
 
+    def take_puback(self, packet_id: int, next_tick: TickTime) -> int:
+        """Handle a persistent session's read that is one successful PUBACK; see `Exchanges.end_single`."""
+        if not self._is_idle or self.link.is_over or self.link.to_broker:
+            return 0
+        self._heard = next_tick
+        return self._exchanges.end_single(packet_id)
+
     def _work(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
         waiting, link = self._waiting, self.link
@@ -345,6 +354,19 @@ class MqttConnection:
         if len(numbers) == 4:
             self._direct = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
+
+    def encode_single(self, position: int, payload: bytes, numbers: bytes) -> tuple[bytes, int, SentMessage] | None:
+        """Begin the first delivery of a persistent session's notification that matches one subscription.
+
+        Returns the QoS 1 packet to write, and its identifier and state to store; None if it needs `handle_frame`.
+        """
+        link = self.link
+        if not self._is_idle or link.is_over or link.to_client or link.to_broker or len(numbers) != 4:
+            return None
+        (packet,) = plain_packets(payload, b"\1\0\0\0", numbers, self._subscribing, link).packets
+        if type(packet) is not PlainQos1 or not (begun := self._exchanges.begin_single(position, packet.copy)):
+            return None
+        return packet.head + begun[0].to_bytes(2) + packet.tail, *begun
 
     def acknowledge_directly(self, frame: Acknowledged) -> bytes | None:
         """Handle an Acknowledged frame, and return the replies for the caller to write directly to the socket.

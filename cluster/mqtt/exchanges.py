@@ -204,6 +204,30 @@ class Exchanges:
         self._record(packet_id, SentMessage(position, packet.copy, _PUBACK))
         self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
 
+    def begin_single(self, position: int, copy: int) -> tuple[int, SentMessage] | None:
+        """Begin a QoS 1 exchange that the caller writes and stores itself. Return None if it would overtake others."""
+        if self._blocked or self._unstored or not self.takes_plain or not self.has_capacity:
+            return None
+        packet_id = self._new_identifier(position)
+        self._begin(packet_id, _OpenNotification(position))
+        self._sent = self._sent or {}
+        sent = self._sent[packet_id] = SentMessage(position, copy, _PUBACK)
+        return packet_id, sent
+
+    def end_single(self, packet_id: int) -> int:
+        """Handle the PUBACK of a notification's only packet, and return its position for the caller to settle.
+
+        Returns 0, having done nothing, if `answered` must handle the PUBACK.
+        """
+        one = self._in_flight.get(packet_id)
+        if one is None or one.unfinished > 1 or one.packet_ids or self._sent[packet_id].due != _PUBACK:
+            return 0
+        if self._waiting or self._unstored or self.is_held or not one.position or one.position in self.continued:
+            return 0
+        del self._in_flight[packet_id], self._sent[packet_id]
+        self._in_flight, self._sent = self._in_flight or NO_DICT, self._sent or NO_DICT
+        return one.position
+
     def _begin(self, packet_id: int, notification: _OpenNotification) -> None:
         self._in_flight = self._in_flight or {}
         self._in_flight[packet_id] = notification

@@ -19,6 +19,8 @@ from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
 
 PLAIN_PACKET_BYTES = 2048
 """Maximum size of a PUBLISH that the fast decoder handles."""
+PUBACK_HEAD = b"\x40\2"
+"""The start of a PUBACK without a reason code. Only its packet identifier follows."""
 
 _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2}
 """For each first byte of a PUBLISH that the fast decoder accepts: (prefix of the stored payload, QoS, retain flag)."""

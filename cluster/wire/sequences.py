@@ -43,7 +43,7 @@ class Ranges:
         return bisect_right(self._first, number)
 
     def pairs(self) -> list[tuple[int, int]]:
-        return list(zip(self._first, self._last, strict=True))
+        return list(zip(self._first, self._last, strict=True)) if self._first else []
 
     def add_all(self, first: int, last: int) -> None:
         """Add the integers from `first` to `last`, none of which may be in the set already."""

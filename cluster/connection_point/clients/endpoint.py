@@ -44,6 +44,10 @@ class ClientEndpoint(ABC):
         """
         return False
 
+    def send_single(self, position: int, payload: bytes, numbers: bytes) -> bool:
+        """Try to send a durable session's notification without a frame. It must have no flag and be no rule result."""
+        return False
+
     @abstractmethod
     def close(self) -> None:
         """Close the connection after the frames sent so far."""

@@ -226,6 +226,8 @@ class Login:
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection, session.awaits_socket = connection.number, False
         session.instance = hello.instance
+        if connection.is_mqtt and session.durable and (stored := session.durable.mqtt) and stored.will is None:
+            stored.instance = hello.instance  # now, because it would cost a second write after CONNACK
         session.knows_past = hello.past
         session.knows_folds = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules

@@ -42,6 +42,7 @@ from cluster.wire.sequences import Key, Watermarks
 LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
 
+_publisher = itemgetter(0)
 _without_token = itemgetter(0, 1, 2)
 
 
@@ -90,6 +91,7 @@ class NotificationIntake:
         sessions, splits = self._table.sessions, SplitMessages(message.splits) if message.splits else None
         # Rules consume most readings without a result. If no publisher waits either, one sync per tick is enough.
         can_wait = message.can_wait and not self._journal.is_due
+        unstored: list[int] = []
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
@@ -100,7 +102,7 @@ class NotificationIntake:
                 continue
             if session.durable is not None:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.
-                self._tokens.hold_until_stored(tokens_of(exit_point, message, runs))
+                unstored += runs
             if session.subscriptions.replays:
                 self._replays.collect(session, chunk, message.written)
             repeated: Collection[int | None] = ()
@@ -131,6 +133,8 @@ class NotificationIntake:
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
                 can_wait &= session.durable is None
                 self._enqueue(session, chunk, exit_point, message, runs)
+        if unstored:
+            self._tokens.hold_until_stored(tokens_of(exit_point, message, unstored))
         if can_wait:
             self._journal.postpone()
         self._tokens.received(exit_point, message)
@@ -184,9 +188,9 @@ class NotificationIntake:
             chunk = chunk.only(subscriptions.live)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
-        if session.durable is not None and len(chunk):
+        if session.durable is not None and chunk.run:
             self._save_watermarks(chunk)  # even if nothing is queued: a rule often consumes a reading silently
-            session.durable.received_from(run[0] for run in chunk.runs)
+            session.durable.received_from(map(_publisher, chunk.runs))
         elif session.folds:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
         if is_addressed and len(chunk):

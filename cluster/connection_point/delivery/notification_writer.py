@@ -174,11 +174,14 @@ class NotificationWriter:
             and connection.full_ms is connection.suspended_ms is None
         ):
             for batch in durable.take(session.guard):
-                self._counters["notifications"] += len(batch)
-                self._counters["mqtt_messages"] += len(batch) * connection.is_mqtt
-                session.traffic.durable_sent += len(batch)
-                self._counters["redelivered"] += sum(batch.again)
-                self._out.write(session, batch.frame())
+                count, first = len(batch.entries), batch.entries[0]
+                self._counters["notifications"] += count
+                self._counters["mqtt_messages"] += count * connection.is_mqtt
+                session.traffic.durable_sent += count
+                is_single = count == 1 and not (batch.again[0] or first.given or first.facts)
+                if not (is_single and connection.endpoint.send_single(first.position, first.payload, first.numbers)):
+                    self._counters["redelivered"] += sum(batch.again)
+                    self._out.write(session, batch.frame())
             for drops in durable.take_drops():
                 self._out.write(session, drops)
         dropped, dead = durable.take_counts()

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import NamedTuple
+
+import msgspec
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.guard import Guard, fingerprint
@@ -27,7 +28,7 @@ The backoff starts with the second refusal. 20 deliveries take 10 minutes.
 """
 
 
-class Freed(NamedTuple):
+class Freed(msgspec.Struct, frozen=True):
     """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
     connection: int
@@ -45,15 +46,15 @@ class DeliveryProgress:
     """The delivery state of one durable session. `frame_bytes` is the maximum size of a Notify frame."""
 
     __slots__ = (
-        "_config", "_connection", "_flow", "_frame_bytes", "_freed", "_freed_bytes", "_opens", "_queue", "_refused",
-        "_used", "_used_bytes", "counted", "delayed", "deliveries", "flight", "inherited", "is_open", "ready", "sent",
+        "_config", "_connection", "_frame_bytes", "_freed", "_freed_bytes", "_opens", "_queue", "_refused", "_used",
+        "_used_bytes", "counted", "delayed", "deliveries", "flight", "flow", "inherited", "is_open", "ready", "sent",
         "window",
     )  # fmt: skip
 
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
         self._queue = queue
         self._config = config
-        self._flow = flow
+        self.flow = flow
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self.window = 0
@@ -111,12 +112,12 @@ class DeliveryProgress:
 
     @property
     def has_credit(self) -> bool:
-        return self._used < self.window and (not self.flight or self._used_bytes < self._flow.flight_bytes)
+        return self._used < self.window and (not self.flight or self._used_bytes < self.flow.flight_bytes)
 
     @property
     def is_half_free(self) -> bool:
         """Whether at least half of the client's window is free, both in notifications and in bytes."""
-        return 2 * self._used <= self.window and 2 * self._used_bytes <= self._flow.flight_bytes
+        return 2 * self._used <= self.window and 2 * self._used_bytes <= self.flow.flight_bytes
 
     def next(self) -> OwedNotification | None:
         while self.ready and self.ready[0] not in self._queue.entries:
@@ -158,7 +159,7 @@ class DeliveryProgress:
             # Only what is on disk is sent. Stop instead of skipping, to keep the order.
             if position > end or position in queue.unstored or (new and gaps):
                 break
-            if self.flight and self._used_bytes >= self._flow.flight_bytes:
+            if self.flight and self._used_bytes >= self.flow.flight_bytes:
                 break
             self.ready.popleft()
             # The role may have changed since this was queued. Of a split message, some readings may still be allowed.

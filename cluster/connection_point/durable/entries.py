@@ -76,8 +76,7 @@ class OwedNotification:
         return len(self.payload) + len(self.numbers) + (ENTRY_BYTES if self.facts is None else 2 * ENTRY_BYTES)
 
 
-@dataclass(frozen=True, slots=True)
-class NotifyBatch:
+class NotifyBatch(msgspec.Struct, frozen=True):
     """The notifications of one Notify frame. Either all of them are rule results or none is."""
 
     entries: list[OwedNotification]

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import islice
 
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.entries import OwedNotification
@@ -75,13 +74,13 @@ class Places:
     @property
     def free(self) -> int | None:
         """The first unused queue position that is reserved for retained publications; None without a reservation."""
-        return None if self.first is None else self.first[1].next
+        return next(iter(self._places.values())).next if self._places else None
 
     @property
     def end(self) -> int:
         """The last queue position that may be sent now. Later ones wait behind retained publications."""
-        closed = [*self.closed, *(place.last for place in islice(self._places.values(), 1))]
-        return min(closed, default=self._queue.next)
+        end = next(iter(self._places.values())).last if self._places else self._queue.next
+        return min(end, *self.closed) if self.closed else end
 
     def open(self, number: int, initial: Initial) -> None:
         assert number not in self._places, f"subscription {number} is served already"

@@ -75,9 +75,8 @@ class Share:
             size -= exempt
         self._usage.bytes += size
         by_sharer = self._usage.by_sharer
-        by_sharer[self._sharer] += size
-        if not by_sharer[self._sharer]:
-            del by_sharer[self._sharer]
+        if total := by_sharer.pop(self._sharer, 0) + size:  # a Counter's `del` and missing keys run in Python
+            by_sharer[self._sharer] = total
 
     def fits(self, size: int, limit: int) -> bool:
         """Return whether `size` more bytes are within the limit for all sessions, or the user's part of its reserve."""
@@ -238,7 +237,13 @@ class UnsettledQueue:
     def appends(self) -> list[Write]:
         """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
         writes: list[Write] = []
-        fresh, self._fresh = sorted(self._fresh, key=attrgetter("position")), NO_LIST
+        if not self._fresh:
+            return writes
+        fresh, self._fresh = self._fresh, NO_LIST
+        if len(fresh) == 1:
+            (one,) = fresh
+            return [Append(self._number, one.position, one.position, msgspec.msgpack.encode([one.to_store()]))]
+        fresh.sort(key=attrgetter("position"))
         begin = 0
         for end in range(1, len(fresh) + 1):
             if end < len(fresh) and fresh[end].position == fresh[end - 1].position + 1:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import islice, repeat
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -55,8 +55,8 @@ from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.wire import columns
 from cluster.wire.columns import Column
-from cluster.wire.frames import Dropped
-from cluster.wire.mqtt_state import MqttState
+from cluster.wire.frames import Dropped, Facts
+from cluster.wire.mqtt_state import MqttState, SentMessage
 from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Ranges
 
@@ -78,7 +78,7 @@ _NO_SHELF = Shelf(0, Share(SharedUsage(), ""), Durable())
 """The shelf of all sessions that have never set a subscription aside. It stays empty."""
 
 
-class _Receipt(NamedTuple):
+class _Receipt(msgspec.Struct, frozen=True):
     """The changes that take effect once the writes of one `gather` call are on disk."""
 
     last: int
@@ -88,6 +88,20 @@ class _Receipt(NamedTuple):
     """The queue positions in these writes that were filled out of order."""
     closed: list[int]
     """The reservations for retained publications that these writes end, each given by its last queue position."""
+
+
+def _rows(chunk: Chunk) -> Iterable[tuple[int, int, bytes, bytes, Facts | None]]:
+    """Return the run, sequence, subscription numbers, payload and rule result of each notification."""
+    if len(chunk.run) == 4 and len(chunk.runs) == 1 and not chunk.facts:
+        return ((0, int.from_bytes(chunk.sequence, "little"), chunk.numbers, chunk.payload, None),)
+    return zip(
+        columns.unpack(columns.UINT32, chunk.run),
+        columns.unpack(columns.UINT64, chunk.sequence),
+        columns.cut(chunk.numbers, [4 * count for count in columns.unpack(columns.UINT32, chunk.matches)]),
+        columns.cut(chunk.payload, columns.unpack(columns.UINT32, chunk.lengths)),
+        chunk.facts or repeat(None, len(chunk)),
+        strict=True,
+    )
 
 
 class DurableSession(SessionQueue):
@@ -142,7 +156,8 @@ class DurableSession(SessionQueue):
         self.detached_ms: int | None = None
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
         self._journal = journal
-        self._flow = flow
+        self._is_outdated = True
+        """Whether the stored state needs more than the deletion of its acknowledged notifications."""
         self._queue = UnsettledQueue(number, self._share, config)
         self._places = Places(self._queue)
         self._delivery_progress = DeliveryProgress(self._queue, config, flow, frame_bytes)
@@ -201,7 +216,7 @@ class DurableSession(SessionQueue):
             delivery_progress.deliveries = {one: count for one, count in known.items() if one in queue.entries}
         session._settlement.only(session._redelivered_for)
         # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
-        delivery_progress.sent = max((session._state().sent, *delivery_progress.deliveries))
+        delivery_progress.sent = max((session._state(session.upto).sent, *delivery_progress.deliveries))
         first_place = session._places.first
         last = queue.stored if first_place is None else first_place[1].last
         # Drops at the quota do not wait for the disk, so the client may be further than one window into this queue.
@@ -209,21 +224,22 @@ class DurableSession(SessionQueue):
         if state.window:
             may_go = [position for position in queue.entries if position <= last]
             session._settlement.unacknowledged(may_go[: state.window])
-            journal.changed(session)
+            session.save()
         return session
 
-    def save(self) -> None:
-        self._journal.changed(self)
+    def save(self, *, can_wait: bool = False) -> None:
+        self._is_outdated = True
+        self._journal.changed(self, can_wait=can_wait)
 
     # The queue --------------------------------------------------------------------------------------------------------
 
     @property
     def queued(self) -> int:
-        return len(self._queue) - len(self._delivery_progress.flight) + len(self._shelf)
+        return len(self._queue.entries) - len(self._delivery_progress.flight) + len(self._shelf.entries)
 
     @property
     def unsettled(self) -> int:
-        return len(self._queue) + len(self._shelf)
+        return len(self._queue.entries) + len(self._shelf.entries)
 
     @property
     def held_bytes(self) -> int:
@@ -258,22 +274,13 @@ class DurableSession(SessionQueue):
         Returns the position of the last one that can block its publisher, or 0 if none can. `given` flags the
         notifications as older than their subscription.
         """
-        lengths = columns.unpack(columns.UINT32, chunk.lengths)
-        matches = columns.unpack(columns.UINT32, chunk.matches)
-        numbers = columns.cut(chunk.numbers, [4 * count for count in matches])
-        payloads = columns.cut(chunk.payload, lengths)
         blocked = Position(0)
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
-        blocks = {own: self._blocks(own) for own in set(numbers)}
+        blocks: dict[bytes, bool] = {}
         queue, ready, shelf = self._queue, self._delivery_progress.growing(), self._shelf
-        for run, sequence, own, payload, facts in zip(
-            columns.unpack(columns.UINT32, chunk.run),
-            columns.unpack(columns.UINT64, chunk.sequence),
-            numbers,
-            payloads,
-            chunk.facts or repeat(None, len(chunk)),
-            strict=True,
-        ):
+        for run, sequence, own, payload, facts in _rows(chunk):
+            if own not in blocks:
+                blocks[own] = self._blocks(own)
             entry = OwedNotification(0, chunk.runs[run], sequence, own, payload, blocks[own], given, facts, told_under)
             if shelf.numbers:
                 entry.numbers, aside = shelf.split(own)
@@ -292,7 +299,7 @@ class DurableSession(SessionQueue):
 
     def space(self, number: int) -> int:
         """Return how many notifications a subscription can add without evicting any or delaying a publisher."""
-        queue, flight, flow = self._queue, self._delivery_progress.flight, self._flow
+        queue, flight, flow = self._queue, self._delivery_progress.flight, self._delivery_progress.flow
         if number in self._shelf.numbers or not queue.half_empty:
             return 0
         head = self._delivery_progress.next() if self.window else None
@@ -347,7 +354,8 @@ class DurableSession(SessionQueue):
         if head is None:
             return True
         messages, size = self._queue.extent(head, position)
-        return messages < self._flow.queue_messages and size <= self._flow.queue_bytes
+        flow = self._delivery_progress.flow
+        return messages < flow.queue_messages and size <= flow.queue_bytes
 
     @property
     def has_gap(self) -> bool:
@@ -356,10 +364,10 @@ class DurableSession(SessionQueue):
 
     def take_drops(self) -> list[Dropped]:
         """Return the Dropped frames for the notifications removed since the last call."""
-        frames = self._losses.take()
-        if frames:
-            self.save()
-        return frames
+        if not self._losses.unreported:
+            return []
+        self.save()
+        return self._losses.take()
 
     # Subscriptions -----------------------------------------------------------------------------------------------
 
@@ -557,7 +565,9 @@ class DurableSession(SessionQueue):
 
     def keep_for(self, expires_s: int) -> None:
         """Set how long the session is kept after the connection ends. 0 keeps the current setting."""
-        self.expires_s = min(max(expires_s, 0), self._config.expires_s_max) or self.expires_s
+        if (expires_s := min(max(expires_s, 0), self._config.expires_s_max)) not in (0, self.expires_s):
+            self.expires_s = expires_s
+            self.save()
 
     def detach(self, now_ms: int | None) -> None:
         """End the connection. The notifications in flight will be sent again, flagged as redelivered.
@@ -572,7 +582,9 @@ class DurableSession(SessionQueue):
         for entry in self._queue.entries.values():
             entry.blocks = False
         self._settlement.trim()
-        self.save()
+        # The stored window only flags queued notifications after a crash, and is corrected when one is queued.
+        if self._queue.entries or self.mqtt is None or self.will_hold_s or self._journal.has_deferred(self):
+            self.save()
 
     def take(self, guard: Guard | None = None) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
@@ -600,8 +612,23 @@ class DurableSession(SessionQueue):
         before = len(self._queue.entries)
         is_valid = self._settlement.acknowledge(positions)
         if len(self._queue.entries) < before:
-            self._journal.changed(self, can_wait=can_wait and self._delivery_progress.is_half_free)
+            self.save(can_wait=can_wait and self._delivery_progress.is_half_free)
         return is_valid
+
+    def begin_exchange(self, packet_id: int, sent: SentMessage) -> None:
+        """Store the identifier of an outgoing QoS 1 message, unless its PUBACK precedes the next write."""
+        assert self.mqtt is not None, "not an MQTT session"
+        self.mqtt.sent[packet_id] = sent
+        self._journal.changed(self, can_wait=True)
+
+    def end_exchange(self, packet_id: int, position: int) -> None:
+        """Apply the PUBACK of a notification's only packet."""
+        assert self.mqtt is not None, "not an MQTT session"
+        was_sent = self._settlement.acknowledge((position,))
+        assert was_sent, f"{self.client_id} has an exchange for position {position}, which was never sent"
+        self.mqtt.sent.pop(packet_id, None)
+        self.mqtt.sent = self.mqtt.sent or {}  # frees the hash table
+        self._journal.changed(self, can_wait=self._delivery_progress.is_half_free)
 
     def count_handed(self, positions: Iterable[int]) -> bool:
         """Increment the delivery count of the notifications at these queue positions.
@@ -687,7 +714,7 @@ class DurableSession(SessionQueue):
         assert not self.window, f"{self.client_id} is connected"
         entries = [(entry.position, entry.to_store()) for entry in self._queue.entries.values()]
         return (
-            msgspec.msgpack.encode(self._state()),
+            msgspec.msgpack.encode(self._state(self.upto)),
             msgspec.msgpack.encode(self._delivery_progress.deliveries),
             entries,
         )
@@ -806,10 +833,14 @@ class DurableSession(SessionQueue):
             needed = self._settlement.unacknowledged_subscriptions()
             self.mqtt.closed = {number: text for number, text in self.mqtt.closed.items() if number in needed}
         given = queue.fresh_below_stored() if queue.unstored else []
-        writes = [*queue.appends(), *queue.discard(self.upto)]
+        upto = self.upto
+        writes = queue.appends() + queue.discard(upto)
         if self._unread is not None:
             writes += self._shelf.gather()
-        writes.append(SaveSession(self.number, msgspec.msgpack.encode(self._state())))
+        # If all positions are settled, deleting their segments records that: `restored` derives `upto` from the rest.
+        if self._is_outdated or upto < queue.next - 1:
+            self._is_outdated = self.mqtt is not None and bool(self.mqtt.sent or self.mqtt.closed)
+            writes.append(SaveSession(self.number, msgspec.msgpack.encode(self._state(upto))))
         share = self._share
         share.carried = min(share.carried, share.held)  # the exemption shrinks as the client catches up
         if self._delivery_progress.counted or share.carried != share.saved:
@@ -818,7 +849,7 @@ class DurableSession(SessionQueue):
             writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(counts)))
         return writes, _Receipt(queue.next - 1, self._delivery_progress.gather(), given, list(self._places.closed))
 
-    def _state(self) -> SavedState:
+    def _state(self, upto: int) -> SavedState:
         queue, places = self._queue, self._places
         return SavedState(
             self.client_id,
@@ -826,19 +857,19 @@ class DurableSession(SessionQueue):
             self.expires_s,
             self._settlement.max_deliver,
             queue.next,
-            self.upto,
+            upto,
             queue.settled.pairs(),
-            self.window,
+            self._delivery_progress.window,
             self._losses.unreported,
-            places.placed(),
-            places.given(),
+            places.placed() if places.serving else [],
+            places.given() if places.initials else [],
             self.name,
             self.arriving,
             self.frozen_to,
             self.marks is not None,
             sorted(self._shelf.numbers),
             self._unread is not None and self._unread.has_set_aside,
-            self.is_owned,
+            self._share.is_owned,
             self.receives,
             mqtt=self.mqtt,
             context=self.context,
@@ -853,7 +884,8 @@ class DurableSession(SessionQueue):
         self._queue.stored = max(self._queue.stored, receipt.last)
         if receipt.given:
             self._queue.unstored = self._queue.unstored.difference(receipt.given) or NO_SET
-        self._places.on_disk(receipt.closed)
+        if receipt.closed:
+            self._places.on_disk(receipt.closed)
         self._delivery_progress.on_disk(receipt.freed)
 
     def end(self) -> None:

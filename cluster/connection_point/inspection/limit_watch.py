@@ -9,6 +9,7 @@ The fullest quotas are reported as well, for the coordinator's check before a mo
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from operator import attrgetter
 
 from cluster.conditions.parts import part_of
 from cluster.config import Config
@@ -127,7 +128,7 @@ class LimitWatch:
 
     def _queues(self, has_dropped: bool) -> Iterator[LimitUse]:
         limits, sessions, self.queues = self._config.durable, self.queues, {}
-        for session in sessions:
+        for session in filter(attrgetter("unsettled"), sessions):
             fill, setting = max(
                 (session.unsettled / limits.queue_messages, "durable.queue_messages"),
                 (session.held_bytes / limits.queue_bytes, "durable.queue_bytes"),

@@ -39,9 +39,10 @@ class SessionTotals:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
         self._now_ms += elapsed_ms
         while self._recounted:
-            self._sweep.wake(number := self._recounted.pop())
-            self._count_subscriptions(number)
-            self._track_queue(number)
+            self._count_subscriptions(number := self._recounted.pop())
+            if number in self._behind_ms or ((session := self._sessions.get(number)) and session.queue.queued):
+                self._sweep.wake(number)
+                self._track_queue(number)
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return

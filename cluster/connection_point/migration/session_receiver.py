@@ -175,7 +175,7 @@ class SessionReceiver:
                 durable = arrival.session.as_durable
                 arrival.handover = message.handover
                 durable.arriving = sender, message.handover
-                self._journal.changed(durable)
+                durable.save()
             else:
                 self._discard(client_id, arrival)
                 arrival = None

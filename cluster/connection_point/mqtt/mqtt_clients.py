@@ -5,6 +5,7 @@ resulting bytes, and any frames it triggers, are buffered until `MqttClients.flu
 client gets one write per event, and the connection point is never re-entered.
 
 A device's single reading takes a shorter path: it is published without a frame, and its PUBACK is written at once.
+Likewise, a persistent session's single QoS 1 notification is sent and settled without frames.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.connection_point.clients.traces import trace_event
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.migration.moved_login import MovedLogin
+from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, unhindered_session
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
@@ -45,6 +47,7 @@ from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import CLOSED, MqttSettings
 from cluster.mqtt.moving import StateCodec
 from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.plain_reading import PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
 from cluster.wire.frames import Acknowledged, Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
@@ -72,8 +75,10 @@ class MqttClients:
         turns: Turns,
         intake: PublicationIntake,
         forwarded: ForwardedClients,
+        sessions: MqttSessions,
         system_topics: SystemTopics,
     ) -> None:
+        self.sessions = sessions
         self.clock = clock
         self.out = out
         self.gate = gate
@@ -185,7 +190,12 @@ class MqttEndpoint(SocketEndpoint):
         owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
         now_us = owner.clock.time_us
-        if owner.intake.takes_reading(connection) and (
+        if len(data) == 4 and data[:2] == PUBACK_HEAD and (durable := unhindered_session(connection)):
+            packet_id = data[2] << 8 | data[3]
+            if position := self._protocol.take_puback(packet_id, owner.next_tick):
+                owner.sessions.settle_single(durable, packet_id, position)
+                return
+        elif owner.intake.takes_reading(connection) and (
             reading := self._protocol.take_reading(data, now_us, owner.next_tick)
         ):
             owner.intake.publish_reading(connection, reading)
@@ -224,6 +234,16 @@ class MqttEndpoint(SocketEndpoint):
             # The NamedTuple constructor takes twice as long as tuple.__new__.
             self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
         return bool(data)
+
+    def send_single(self, position: int, payload: bytes, numbers: bytes) -> bool:
+        durable = None if self._is_disconnected else unhindered_session(self.connection)
+        if durable is None or (begun := self._protocol.encode_single(position, payload, numbers)) is None:
+            return False
+        owner, (data, packet_id, sent) = self._owner, begun
+        durable.begin_exchange(packet_id, sent)
+        owner.system_topics.bytes_sent += len(data)
+        owner.out.append(tuple.__new__(SendClient, (self._number, data)))
+        return True
 
     def _relocate(self, slot: int, session: bytes = b"") -> None:
         """End this endpoint, and let the connection continue at a connection point, which may be this one."""

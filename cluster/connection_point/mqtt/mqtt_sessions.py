@@ -40,6 +40,14 @@ The clock may be one tick behind, and a will must never be published early.
 Stored = TypeVar("Stored")
 
 
+def unhindered_session(connection: Connection) -> DurableSession | None:
+    """Return a connection's persistent session, unless its frames would wait for their turn or be traced."""
+    if connection.session is None or connection.backlog or connection.traces or connection.full_ms is not None:
+        return None
+    durable = connection.session.durable
+    return None if durable is None or durable.mqtt is None else durable
+
+
 class MqttSessions:
     """Manages the MQTT state of all durable sessions at a connection point."""
 
@@ -106,16 +114,16 @@ class MqttSessions:
             self.publish_will(session)
             durable.mqtt = None
         state = durable.mqtt = durable.mqtt or MqttState()
-        # Nothing waits for the identifiers of outgoing QoS 1 messages, or for freed ones.
-        self._journal.changed(
-            durable, can_wait=type(frame) is KeepIdentifiers and not (frame.request or frame.received)
-        )
         if isinstance(frame, SetWill):
+            if state.will or frame.will or state.instance != session.instance:  # else the login has saved all this
+                durable.save()
             session.ends_with_connection = frame.ends_with_connection
             state.instance = session.instance
             state.will, state.will_delay_s = frame.will, frame.delay_s
             state.guest = None if frame.will is None else connection.guest
             return
+        # Nothing waits for the identifiers of outgoing QoS 1 messages, or for freed ones.
+        durable.save(can_wait=not (frame.request or frame.received))
         _update(state.sent, frame.sent)
         if frame.received:
             home = session.publications.home
@@ -124,6 +132,14 @@ class MqttSessions:
             connection.publishes_after = self._journal.present
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))
+
+    def settle_single(self, durable: DurableSession, packet_id: int, position: int) -> None:
+        """Apply a PUBACK, as its Settle and KeepIdentifiers frames do."""
+        durable.end_exchange(packet_id, position)
+        session = self._table.sessions[durable.number]
+        session.stalled_ms = None
+        if durable.unsettled or session.subscriptions.serving or session.subscriptions.replays:
+            self._table.touched[durable.number] = session
 
     def _publish_again(self, connection: Connection, session: Session, frame: PublishAgain) -> None:
         try:
@@ -154,7 +170,7 @@ class MqttSessions:
         if durable is None or durable.mqtt is None or durable.mqtt.will is None or durable.frozen_to is not None:
             return
         will, durable.mqtt.will = durable.mqtt.will, None
-        self._journal.changed(durable)
+        durable.save()
         about = session.client_id, will.instance, will.sequence
         due = DueWill(will, session.key, durable.mqtt.guest, durable.identity if durable.is_owned else None)
         self._table.due_wills[about] = due

@@ -114,7 +114,6 @@ class Folds:
         channel: PeerChannel,
         payloads: PayloadReader,
     ) -> None:
-        self._journal = journal
         self.store = FoldStore(journal)
         self.lifetimes = Lifetimes()
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
@@ -278,7 +277,7 @@ class Folds:
             session.rules.receives = session.permission.receives
         else:
             session.durable.receives = session.permission.receives
-            self._journal.changed(session.durable)
+            session.durable.save()
 
     def context_changed(self, session: Session) -> None:
         """Snapshot the session's durable rules after the client has changed its `$name` variables.

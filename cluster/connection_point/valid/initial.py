@@ -286,7 +286,7 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
     sequences = columns.unpack(columns.UINT64, chunk.sequence)
     matches = columns.unpack(columns.UINT32, chunk.matches)
     numbers = columns.unpack(columns.UINT32, chunk.numbers)
-    kept = np.ones(len(numbers), np.bool_)
+    kept = [True] * len(numbers)
     place = 0
     for run, sequence, count in zip(runs, sequences, matches, strict=True):
         origin = chunk.runs[run][:2]
@@ -295,7 +295,7 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
             if initial is not None and not initial.admits(origin, sequence):
                 kept[hit] = False
         place += count
-    return chunk.with_hits(kept)
+    return chunk if all(kept) else chunk.with_hits(np.array(kept))
 
 
 def frame_of(number: int, publications: list[ValidPublication], *, last: bool) -> NotifyValid:

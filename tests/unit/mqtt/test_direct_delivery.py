@@ -7,6 +7,9 @@ import random
 import pytest
 
 from cluster.config import Flow
+from cluster.connection_point.client_requests import ClientRequests
+from cluster.connection_point.durable import NotifyBatch
+from cluster.connection_point.mqtt import mqtt_clients
 from cluster.messages import (
     COORDINATOR_PEER,
     ClientConnected,
@@ -98,13 +101,35 @@ def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeyp
     assert fast == received_by_a_persistent_session(1)
 
 
-def test_a_message_keeps_its_packet_identifier_if_a_crash_precedes_saving_the_identifier():
+def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monkeypatch):
+    def exchanges(*unused):
+        fleet, stores = with_persistent_subscriber(1, receive_maximum=4)
+        publish(fleet, [1], 1)
+        with monkeypatch.context() as patch:
+            for method in unused:
+                patch.delattr(*method)
+            for answered in (1, 0, 0, 3, 2):  # out of order, and one twice
+                publish(fleet, [1], 1)
+                fleet.send({0: b"\x40\2" + fleet.got(0)[answered].packet_id.to_bytes(2)})
+                fleet.wait(100)
+        return fleet.written, stores
+
+    direct = exchanges((NotifyBatch, "frame"), (ClientRequests, "handle"))
+    monkeypatch.setattr(mqtt_clients, "unhindered_session", lambda _: None)
+    assert direct == exchanges()
+
+
+@pytest.mark.parametrize("is_acknowledged", [False, True])
+def test_after_a_crash_a_message_keeps_its_packet_identifier_unless_its_segment_was_deleted(is_acknowledged):
     fleet, _ = with_persistent_subscriber(1)
     for _ in range(3):
         publish(fleet, [1], 1)
         acknowledge(fleet)
     publish(fleet, [1], 1)
     (first,) = fleet.got(0)
+    if is_acknowledged:
+        acknowledge(fleet)
+        fleet.wait(100)
     fleet.written.clear()
     incarnation = fleet.assembly.incarnations[fleet.peer]
     fleet.assembly.crash(fleet.peer)
@@ -114,7 +139,9 @@ def test_a_message_keeps_its_packet_identifier_if_a_crash_precedes_saving_the_id
     properties = Properties(session_expiry_interval=60)
     fleet.send({0: ConnectPacket(version=5, client_id="persistent", clean_start=False, properties=properties)})
     fleet.wait(200)
-    assert [(again.packet_id, again.duplicate) for again in fleet.got(0)] == [(first.packet_id, True)]
+    publish(fleet, [0], 1)
+    expected = [(first.packet_id, True), (first.packet_id + 1, False)]
+    assert [(one.packet_id, one.duplicate) for one in fleet.got(0)] == expected[is_acknowledged:]
 
 
 @pytest.mark.parametrize("data", [b"\x40\2\0\1", b"\x40\2\x40\2\x40\2\1\0"])

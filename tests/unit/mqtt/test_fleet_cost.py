@@ -9,11 +9,21 @@ import pytest
 
 from cluster.connection_point.clients import sweep
 from cluster.connection_point.durable import deadlines
+from cluster.connection_point.durable.state import decode_state
 from cluster.connection_point.inspection import session_totals
+from cluster.connection_point.journal import SaveSession
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_SET
-from cluster.messages import ClientClosed, ClientConnected
+from cluster.messages import ClientClosed, ClientConnected, Store
 from cluster.messages.relay import SharedRuleSkipped
-from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest, Will
+from cluster.mqtt.packets import (
+    ConnectPacket,
+    DisconnectPacket,
+    Properties,
+    PublishPacket,
+    SubscribePacket,
+    TopicRequest,
+    Will,
+)
 from cluster.mqtt.reader import KnownTopics
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.site import PERSISTENT, Site
@@ -78,6 +88,66 @@ def test_the_work_per_event_is_the_same_in_a_larger_fleet():
     fleet.wait(2000)
     assert calls_of(lambda: fleet.wait(10_000)) - idle <= 10 * 3 * (LARGE - SMALL), "calls per device and second"
     assert fleet.gauges()["subscriptions"] == LARGE + 2
+
+
+def segments(fleet):
+    return fleet.assembly.session_disks[fleet.peer].read().sessions[0].segments
+
+
+def with_saves():
+    """Return a fleet with device 1, and the list of the session states that it saves from now on."""
+    fleet, saves = Fleet(0), []
+    join(fleet, [1])
+
+    def record(_, instructions):
+        writes = (write for one in instructions if type(one) is Store for write in one.writes)
+        saves.extend(decode_state(write.state) for write in writes if type(write) is SaveSession)
+        return instructions
+
+    fleet.assembly.instruct = record
+    return fleet, saves
+
+
+@pytest.mark.parametrize("last_packet", [b"", DisconnectPacket()])
+def test_a_reconnect_saves_the_session_once(last_packet):
+    fleet, saves = with_saves()
+    fleet.send({1: last_packet})
+    disconnect(fleet, [1])
+    connect(fleet, [1001])
+    fleet.wait(200)
+    (state,) = saves
+    assert state.mqtt.instance == state.instance
+
+
+def test_what_changes_around_a_disconnect_is_saved_without_a_tick():
+    fleet, saves = with_saves()
+    exchange(fleet, [1])
+    disconnect(fleet, [1])
+    assert not segments(fleet)
+    connect(fleet, [1001], will=Will("gone", b"1", 0, False))
+    assert saves[-1].mqtt.will is not None
+    fleet.send({1001: DisconnectPacket()})
+    fleet.settle()
+    assert saves[-1].mqtt.will is None
+    connect(fleet, [2001])
+    fleet.send({2001: DisconnectPacket(properties=Properties(session_expiry_interval=7))})
+    fleet.settle()
+    assert saves[-1].expires_s == 7
+    connect(fleet, [3001])
+    disconnect(fleet, [3001])
+    fleet.send({0: PublishPacket("to/1", b"1", 1, packet_id=1)})
+    fleet.settle()
+    assert saves[-1].window == 0, "or a crash would flag the message as redelivered"
+
+
+def test_a_message_saves_the_session_once_and_a_tick_adds_no_write_while_writes_are_frequent():
+    fleet, saves = with_saves()
+    for _ in range(3):
+        exchange(fleet, [1])
+    fleet.wait(50)
+    assert (len(saves), len(segments(fleet))) == (3, 1)
+    fleet.wait(50)
+    assert (len(saves), len(segments(fleet))) == (3, 0)
 
 
 def test_a_shared_rule_costs_the_same_in_a_larger_fleet():
