@@ -159,6 +159,8 @@ def start(
         sections["users"] = write_users(Path(directory, "users.yaml"), count, options.connection_points)
     checkout = THIS_CHECKOUT if name == OWN else options.baseline
     if not options.edge:
+        if name == OWN and options.connection_points > 1:  # each load process needs a connection point to itself
+            sections["client_port"] = {"port": 0, "shared": False}
         sections["layers"] = {"connection_points": options.connection_points}
         if name == OWN:
             sections["timing"] = {}
