@@ -6,6 +6,7 @@ or buffer. Sockets are admitted in order, so that a client's earlier connection 
 
 * A client that has given up is skipped. Otherwise a wait above the clients' timeout would let no login succeed.
 * While many logins are incomplete, a socket waits aside for its first byte, instead of evicting one of them.
+* A TLS port that is far behind takes the newest first, as `handshakes.py` does and explains.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from functools import partial
 from typing import NamedTuple
 
 from actors.listener.acceptor import ACCEPTS_MAX, PAUSE_S, PER_TURN, Acceptor
-from actors.listener.handshakes import Handshakes
+from actors.listener.handshakes import MAX_PENDING, Handshakes
 from actors.listener.socket_passing import PassedSocket
 
 BATCH_MAX, BATCH_DIVISOR = 64, 128
 CROWDED = 0.5
-"""The used fraction of `client_limits.waiting_clients` from which admission slows down."""
+"""The used fraction of `client_limits.waiting_clients`, or of the TLS handshakes, from which admission slows down."""
 SILENT_S = 10.0
 """How long a socket waits aside for its first byte."""
 STALE_S = 1.0
@@ -69,6 +70,8 @@ class Lobby:
         self._queue: deque[Queued] = deque()
         self._silent: OrderedDict[socket.socket, tuple[Queued, asyncio.TimerHandle]] = OrderedDict()
         self._next_turn: asyncio.Handle | None = None
+        self._batch = PER_TURN
+        """Grows with the queue, and keeps its size until the queue is empty."""
         acceptor.capacity = self._capacity
 
     @property
@@ -86,15 +89,20 @@ class Lobby:
         self._enqueue(Queued(accepted, passed, self._loop.time()))
 
     def _enqueue(self, one: Queued) -> None:
+        self._batch = batch_size(len(self._queue), self._batch) if self._queue else PER_TURN
         self._queue.append(one)
         self._next_turn = self._next_turn or self._loop.call_soon(self._turn)
 
     def _turn(self) -> None:
         now_s, fill = self._loop.time(), self._waiting_fill()
-        is_blocked = now_s < self._acceptor.rests_until or (self._handshakes is not None and self._handshakes.is_behind)
-        left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else batch_size(len(self._queue), PER_TURN)
+        is_blocked = now_s < self._acceptor.rests_until
+        if self._handshakes is not None:
+            is_blocked |= self._handshakes.is_behind
+            fill = max(fill, self._handshakes.descriptors / MAX_PENDING)
+        left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else self._batch
         for _ in range(0 if is_blocked else min(len(self._queue), ACCEPTS_MAX)):
-            accepted, passed, since_s = one = self._queue.popleft()
+            takes_newest = self._handshakes is not None and now_s - self._queue[0].since_s >= STALE_S
+            accepted, passed, since_s = one = self._queue.pop() if takes_newest else self._queue.popleft()
             poll = select.poll()
             poll.register(accepted, select.POLLIN | _ENDED)
             events = sum(found for _, found in poll.poll(0))
@@ -104,7 +112,7 @@ class Lobby:
                 self._silent[accepted] = one, self._loop.call_at(since_s + SILENT_S, self._wake, accepted)
                 self._loop.add_reader(accepted.fileno(), self._wake, accepted)
             elif not events and fill >= 1:
-                self._drop(one, f"it was silent for {SILENT_S:g} s, and client_limits.waiting_clients is reached")
+                self._drop(one, f"it was silent for {SILENT_S:g} s, and too many logins are incomplete")
             else:
                 self._acceptor.start(partial(self._admit, accepted, passed))
                 if not (left := left - 1):

@@ -42,7 +42,7 @@ class Port(contextlib.AsyncExitStack):
         return self
 
     def hold(self, is_held=True):
-        self.lobby._handshakes = SimpleNamespace(is_behind=True) if is_held else None
+        self.lobby._handshakes = SimpleNamespace(is_behind=True, descriptors=0) if is_held else None
 
     def connect(self, data=b""):
         client = self.enter_context(socket.create_connection((LOOPBACK, self.number), 10))
@@ -67,6 +67,19 @@ async def test_the_listen_queue_is_emptied_as_far_as_descriptors_are_free(shared
         port.hold(False)
         await until(lambda: len(port.seen(ClientBytes)) == 50)
         assert [int(one.data) for one in sorted(port.seen(ClientBytes))] == list(range(50))
+
+
+@conversation
+async def test_a_tls_port_that_is_behind_takes_the_newest_first(monkeypatch):
+    monkeypatch.setattr(lobby, "STALE_S", 0)
+    async with Port() as port:
+        port.hold()
+        port.connect(b"old")
+        port.connect(b"new")
+        await until(lambda: len(port.lobby._queue) == 2)
+        port.lobby._handshakes.is_behind = False
+        await until(lambda: len(port.seen(ClientBytes)) == 2)
+        assert [one.data for one in sorted(port.seen(ClientBytes))] == [b"new", b"old"]
 
 
 @conversation
