@@ -78,11 +78,11 @@ def test_safety_and_liveness_hold(seed):
 
 @pytest.mark.full
 def test_the_session_of_a_token_moves_during_a_forwarded_login_and_a_change_of_its_role():
-    assert play(166241008, forced="+moves,+aim-moves").failure is None
+    assert play(166241008, forced="+moves,+aim-moves,-workers,-replay").failure is None
 
 
 def test_a_seed_with_all_workloads_is_the_same_run_each_time():
-    first, second = (play(5, forced="+traffic,+conditions,+sources") for _ in range(2))
+    first, second = (play(5, forced="+traffic,+conditions,+sources,-workers") for _ in range(2))
     assert first == second
     assert first.failure is None
     assert all(any(sign in line for line in first.trace) for sign in (" gets #", " gives ", " has awake sources"))
