@@ -14,7 +14,7 @@ from cluster.users.secrets import made_secret, stored_secret
 SECRET = made_secret(bytes(20))
 USERS = {
     "roles": {"all": {"publish": "all", "receive": "all"}},
-    "users": {"fleet": {"role": "all", "secrets": [stored_secret(SECRET)]}},
+    "users": {"fleet": {"role": "all", "secrets": [str(stored_secret(SECRET))]}},
 }
 CONDITIONS = {"hot": "temperature is number then when temperature > 30 silent 1d per topic"}
 FLAPPING = 997

@@ -31,7 +31,7 @@ RAMP = 0.3
 STEP_S = 0.0005
 SAMPLE_S = 0.005
 AT_ONCE = 400
-"""The number of devices that log in, or send their first reading, concurrently."""
+"""The number of concurrent logins, and of concurrent first readings at each connection point."""
 
 
 class Generator:
@@ -46,7 +46,9 @@ class Generator:
         self._sockets: list[socket.socket] = []
         # Shuffle the publishers, or consecutive ones would always use the same access point at the same time.
         self._turns = deque(random.Random(1).sample(clients.publishers, len(clients.publishers)))
-        self._rate, self._suspended_ns = 0.0, 0
+        self._rate, self._suspended_ns, self._factor = 0.0, 0, 1
+        if trial.factor > 1:  # in real time, the ticks of many processes would leave little CPU time for the setup
+            self._set_clock(time.monotonic_ns(), min(trial.factor // 2, 4))
         # SDK clients log in singly, because their session numbers select their access points.
         at_once = AT_ONCE if trial.is_mqtt else 1
         for client in clients.everyone:
@@ -59,8 +61,9 @@ class Generator:
     def prime(self) -> None:
         """Let every publisher send once, and derive a first estimate of the capacity from the CPU time."""
         before, count = np.array(self._used_s()), len(self._turns)
-        for first in range(0, count, AT_ONCE):
-            for _ in range(min(AT_ONCE, count - first)):
+        at_once = AT_ONCE * self._trial.size.connection_points
+        for first in range(0, count, at_once):
+            for _ in range(min(at_once, count - first)):
                 self._publish()
             self._receive_until(lambda: self._clients.is_settled)
         self._rate = count * self._clients.step / float(max(self._used_s() - before))
@@ -76,7 +79,7 @@ class Generator:
         clients, trial = self._clients, self._trial
         published, notifications = clients.published, clients.notifications
         if trial.factor > 1:
-            ctypes.CDLL(None).set_clock(ctypes.c_long(self._suspended_ns), ctypes.c_long(trial.factor))
+            self._set_clock(self._suspended_ns, trial.factor)
             self._signal(signal.SIGCONT)
         samples = np.array(self._saturate())
         self._receive_until(lambda: clients.is_settled)
@@ -113,6 +116,10 @@ class Generator:
                 self._publish()
         return samples
 
+    def _set_clock(self, now_ns: int, factor: int) -> None:
+        self._factor = factor
+        ctypes.CDLL(None).set_clock(ctypes.c_long(now_ns), ctypes.c_long(factor))
+
     def _used_s(self) -> list[float]:
         return list(map(processor_s, self._pids.values()))
 
@@ -144,5 +151,5 @@ class Generator:
         late_s = time.monotonic() - due_s
         if late_s > 0 and not all(map(started_at, self._pids.values())):
             raise SweepError("a process of the cluster has ended")
-        if late_s * (self._trial.factor if self._suspended_ns else 1) > TIMEOUT_S:
+        if late_s * self._factor > TIMEOUT_S:
             raise SweepError(f"deliveries or replies are still missing after {TIMEOUT_S:.0f} s")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import multiprocessing
+import os
 import secrets
 import socket
 import time
@@ -54,6 +55,7 @@ async def _next_command(pipe: Connection) -> Any:
     asyncio.get_running_loop().add_reader(pipe.fileno(), readable.set)
     await readable.wait()
     asyncio.get_running_loop().remove_reader(pipe.fileno())
+    os.set_blocking(pipe.fileno(), True)  # uvloop has changed it, and a large message arrives in parts
     return pipe.recv()
 
 

@@ -1,7 +1,7 @@
 /* Slowed time, preloaded into every process of one benchmark cluster (Linux with glibc).
 
    World time runs `factor` times slower than real time. A paced process counts the CPU time of all its threads as
-   elapsed time, and waits for world time to catch up before it polls for input. It therefore behaves as if it had
+   elapsed time, and waits for world time to catch up before it polls or writes. It therefore behaves as if it had
    exactly one core, and uses at most 1/factor of a real one. All times are in nanoseconds. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,6 +14,7 @@
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/prctl.h>
+#include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -28,6 +29,7 @@
 /* Two eras, so that no process reads the one that is being written. */
 static volatile struct { struct { long real, world, factor; } eras[2]; long current; } *shared;
 static _Atomic long offset; /* A paced process's time minus its CPU time. */
+static _Atomic long waiting; /* The number of threads in `keep_pace`. */
 static long is_paced, unix_offset;
 
 static long ns(const struct timespec *t) { return t->tv_sec * SECOND + t->tv_nsec; }
@@ -44,6 +46,13 @@ static long own(void) {
 
 static void idle_until(long time) { long idle = time - own(); if (idle > 0) offset += idle; }
 static void await_world(long time) { long wait = (time - world()) * ERA.factor; if (wait > 0) nanosleep(TIMESPEC(wait), 0); }
+
+static void keep_pace(void) {
+    if (!is_paced || own() - world() <= LEAD) return;
+    waiting++;
+    await_world(own());
+    waiting--;
+}
 
 void set_clock(long time, long factor) {
     shared->eras[!shared->current] = (typeof(ERA)){real_ns(CLOCK_MONOTONIC), time, factor};
@@ -75,7 +84,7 @@ int clock_gettime(clockid_t id, struct timespec *t) {
 }
 
 int epoll_pwait(int set, struct epoll_event *events, int most, int ms, const sigset_t *mask) {
-    if (own() - world() > LEAD) await_world(own());
+    keep_pace();
     int found = REAL(epoll_pwait)(set, events, most, 0, mask), is_idle = !found && ms;
     if (is_idle) found = REAL(epoll_pwait)(set, events, most, ms < 0 ? ms : MIN(ms, 1000) * ERA.factor, mask);
     idle_until(world() - (is_idle ? 0 : LAG));
@@ -83,6 +92,10 @@ int epoll_pwait(int set, struct epoll_event *events, int most, int ms, const sig
 }
 
 int epoll_wait(int set, struct epoll_event *events, int most, int ms) { return epoll_pwait(set, events, most, ms, 0); }
+
+/* Output that left early would shorten every hop, and so allow larger batches at the same latency. */
+ssize_t write(int file, const void *data, size_t size) { keep_pace(); return REAL(write)(file, data, size); }
+ssize_t writev(int file, const struct iovec *parts, int count) { keep_pace(); return REAL(writev)(file, parts, count); }
 
 /* A sync takes as long in world time as it really took. The disk would otherwise seem `factor` times faster. */
 static int slow_sync(int (*sync)(int), int file) {
@@ -102,7 +115,8 @@ static long real_deadline(const struct timespec *deadline, long factor) {
 }
 
 int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
-    long until = real_deadline(deadline, 1); /* This is the wait for the GIL, whose holder runs at full speed. */
+    /* This is the wait for the GIL, whose holder runs at full speed unless it waits for world time. */
+    long until = real_deadline(deadline, waiting ? ERA.factor : 1);
     return pthread_cond_clockwait(condition, mutex, CLOCK_MONOTONIC, TIMESPEC(until));
 }
 

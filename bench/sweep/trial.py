@@ -74,6 +74,8 @@ def configure(trial: Trial, directory: str) -> Config:
         # Avoid timeouts: clients are idle while other sizes are measured, and filling an index takes seconds.
         "timing": {"client_heartbeat_ms": _NEVER_MS, "role_lost_ms": _NEVER_MS},
     }
+    if hasattr(Config, "rebalancing"):  # a baseline may not have it
+        document["rebalancing"] = {"automatic": False}  # the uneven load of the setup would move clients
     return config_from(document)
 
 
