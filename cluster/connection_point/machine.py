@@ -501,6 +501,7 @@ class ConnectionPoint:
             "held_runs": len(parts.run_tokens.held),
             "changes_underway": len(parts.changes.in_flight),
             "held_wills": len(parts.held_wills.held),
+            "fixed_clients": parts.client_moves.count_fixed(),
             "forwarded_clients": len(self._forwarded.homes),
             "mqtt_connections": len(self._mqtt.clients),
             "mqtt_bytes_received": self._mqtt.system_topics.bytes_received,

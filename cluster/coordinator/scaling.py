@@ -212,6 +212,7 @@ class ScaleRequests:
         slots = wanted.slots[CONNECTION_POINT]
         if strategy == "stop_swap" and len(shared.view.access_points) > 1 and slots != present.slots[CONNECTION_POINT]:
             strategy = "waves"  # for the same reason: the clients change their access points
+            shared.out.append(Log("stop_swap cannot reassign the access points, so the strategy is waves"))
         self._check_ports(slots)
         self._check_leavers(slots, shrinks=len(slots) < len(present.slots[CONNECTION_POINT]))
         return wanted, strategy

@@ -31,13 +31,11 @@ class Sharing:
         self.placement = config.processes.placement if can_share and config.starts_shared else "separate"
 
     def regroup(self) -> None:
-        """Discard the placement of a cluster that was stopped, unless it has workers that the settings allow."""
+        """Discard the placement of a stopped cluster, unless it has several workers that the settings allow."""
         shared = self._shared
-        if (self.placement, shared.stored.workers_by) in (
-            ("auto", BY_LOAD),
-            ("auto", BY_REQUEST),
-            ("separate", BY_REQUEST),
-        ):
+        allowed = ("auto", BY_LOAD), ("auto", BY_REQUEST), ("separate", BY_REQUEST)
+        points = {*shared.in_force.connection_points, *shared.stored.target.slots[CONNECTION_POINT]}
+        if len(points) > 1 and (self.placement, shared.stored.workers_by) in allowed:
             return
         shared.stored.workers_by = ""
         is_small = len(shared.in_force.members) == len(DATA_LAYERS) and self.placement != "separate"

@@ -76,7 +76,7 @@ class Splitting:
         total = sum(used / len(shared.in_process_of(peer)) for peer, used in cores.items())
         if has_workers := shared.stored.workers_by == BY_LOAD:
             load = 0.0 if is_rebalancing else total / len(points)
-            is_quiet = total < quiet_cores * (len(points) - 1)
+            is_quiet = resources is not None and total < quiet_cores * (len(points) - 1)
         else:
             guests, outsiders = self._guests(), self._outsiders()
             load = max((cores[peer] for peer in guests or (points if outsiders else ())), default=0.0)
@@ -104,11 +104,15 @@ class Splitting:
         if not self._busy_ms:
             self._work = self._movable_work = 0.0
         for peer in peers:
-            record = self._shared.records[peer]
-            assert record.measured is not None, "its CPU use is known"
-            work = rate((record.measured_before, record.measured), "useful_us") or 0.0
+            work = self._work_of(peer)
             self._work += work
             self._movable_work += work * (peer.layer != CONNECTION_POINT)
+
+    def _work_of(self, peer: Peer) -> float:
+        """Return the fraction of the time for which a slice keeps its event loop busy."""
+        record = self._shared.records[peer]
+        assert record.measured is not None, "its CPU use is known"
+        return (rate((record.measured_before, record.measured), "useful_us") or 0.0) / 1e6
 
     def _grow(self, resources: Resources, cause: str) -> bool:
         """Add workers if they are the remedy and fit the machine. Return whether an operation has started."""
@@ -120,7 +124,9 @@ class Splitting:
         # A new worker holds all subscriptions, so it may need as much memory as the largest process.
         size = max(one.measured.counters.get("resident_bytes", 0) for one in records if one.measured) or 1
         is_shared = any(one.join and one.join.shared_client_address for one in records)
+        are_loops_busy = sum(map(self._work_of, shared.records)) >= present * self._settings.busy_cores / 2
         limits = {
+            "the load is in threads, such as those that check passwords": MAX_COPIES * are_loops_busy,
             "no further core is usable": min(cores, MAX_COPIES),
             "too little memory is free": present + (memory * (MEMORY_FILL - fill) / size if fill < MEMORY_FILL else 0),
             "there are too few clients to spread": len(shared.sessions) / CLIENTS_PER_WORKER,
@@ -131,6 +137,10 @@ class Splitting:
 
     def _shrink(self, needed: int, cause: str) -> None:
         fewest, obstacle = self._scaling.budgets.floor()
+        for count, peer in enumerate(self._shared.in_force.peers(CONNECTION_POINT), 1):
+            report = self._shared.records[peer].measured
+            if count > fewest and report is not None and report.counters.get("fixed_clients"):
+                fewest, obstacle = count, f"{peer} has clean MQTT subscribers that would miss messages in a move"
         self._resize(max(needed, fewest), MERGE, cause, obstacle)
 
     def _resize(self, count: int, placement: str, cause: str, obstacle: str) -> bool:

@@ -32,6 +32,8 @@ PASSES, PASS_MS = 40, 250
 """How often a departure tries to move a clean session before it disconnects the client, and at which interval."""
 SPARED_MS = 600_000
 """How long a client that returns here after a disconnect is not disconnected again for the sake of balance."""
+COUNT_MS = 10_000
+"""The interval of `count_fixed`, which visits all sessions."""
 
 
 class ClientMoves:
@@ -52,6 +54,7 @@ class ClientMoves:
         self._clock = clock
         self._membership = membership
         self._table = table
+        self._fixed = self._count_due_ms = 0
         self._channel = channel
         self._journal = journal
         self._divisions = divisions
@@ -106,6 +109,13 @@ class ClientMoves:
             return False
         connection = self._table.connections.get(session.connection)
         return connection is not None and connection.is_mqtt and not (connection.is_passable or connection.is_pinned)
+
+    def count_fixed(self) -> int:
+        """Return the number of sessions that are `is_fixed`, as of the last COUNT_MS, or 0 without other slices."""
+        if self._clock.now_ms >= self._count_due_ms:
+            self._count_due_ms = self._clock.now_ms + COUNT_MS
+            self._fixed = sum(map(self.is_fixed, self._table.sessions.values())) if self._membership.others else 0
+        return self._fixed
 
     def move(self, sessions: Sequence[Session], slot: int, address: str) -> None:
         """Start moving sessions that have a `disruption`. `address` is where SDK clients reach the taker, or ""."""

@@ -30,7 +30,7 @@ def groups(control):
     return sorted(Counter(names).values(), reverse=True)
 
 
-def load(control, cores, seconds, *, machine_cores=4, settles=True, movable=0.6):
+def load(control, cores, seconds, *, machine_cores=4, settles=True, movable=0.6, **gauges):
     """Let each process use this many cores. Every slice reports the values of its whole process."""
     for _ in range(seconds):
         control.pass_ms(1000)
@@ -41,7 +41,7 @@ def load(control, cores, seconds, *, machine_cores=4, settles=True, movable=0.6)
                 share = 1 - movable if peer == CP else movable / 3
                 counters["useful_us"] = last.counters.get("useful_us", 0) + int(share * cores * 1e6)
                 at_ms = last.at_ms + 1000
-                control.say(peer, Report(at_ms, counters, {}, [], None, [], (2000 * at_ms, machine_cores)))
+                control.say(peer, Report(at_ms, counters | gauges, {}, [], None, [], (2000 * at_ms, machine_cores)))
         while settles and control.answer():
             pass
 

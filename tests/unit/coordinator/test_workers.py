@@ -134,3 +134,22 @@ def test_the_load_does_not_override_a_policy_or_an_operator(default):
     assert len(history(default)) == 1
     load(scaled(default, workers=1), 1.0, 4, movable=0.1)
     assert workers(default) == 2
+
+
+def test_a_merge_overrides_no_policy_and_disconnects_no_clean_subscriber(default):
+    load(default, 1.0, 4, movable=0.1)
+    load(default, 0.0, 25, fixed_clients=1)
+    assert any("would miss messages" in one.text for one in taken(default, Log))
+    default.machine.autoscaler = dict
+    load(default, 0.0, 25)
+    assert workers(default) == 2
+
+
+def test_password_checks_add_no_worker(default):
+    load(default, 1.0, 4, movable=0.1)
+    load(default, 1.0, 12, useful_us=0)
+    assert workers(default) == 2
+
+
+def test_a_restart_separates_a_single_worker_again():
+    assert groups(scaled(cluster("separate"), workers=1).restart(cold=True).serve()) == [1] * 4
