@@ -75,7 +75,7 @@ class Clients:
         self.acceptor: Acceptor | None = None
         self._acceptors: list[Acceptor] = []
         self._lobbies: list[Lobby] = []
-        self.descriptors_max = 0
+        self.descriptors_max: Callable[[], int] = lambda: 0
         """The lobbies are filled only while all client sockets together are fewer."""
         self.waiting_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of `client_limits.waiting_clients`. Set it before binding a port."""
@@ -183,7 +183,7 @@ class Clients:
 
     def _free_descriptors(self) -> int:
         holders: list[Lobby | Handshakes] = [*self._lobbies, *self._all_handshakes]
-        return self.descriptors_max - len(self.sockets) - sum(one.descriptors for one in holders)
+        return self.descriptors_max() - len(self.sockets) - sum(one.descriptors for one in holders)
 
     def _drop(self, queued: Queued, reason: str) -> None:
         address = queued.passed.proxied.source

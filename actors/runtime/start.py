@@ -251,10 +251,7 @@ async def start_role(
     try:
         lane_port = await shell.listen(host, settings=config.lanes)
         if point is not None:
-            # Twice the limit, because a fleet may return before its old connections have timed out.
-            shell.clients.descriptors_max = min(
-                point.parts.connections.possible or 0, 2 * config.client_limits.connections
-            )
+            shell.clients.descriptors_max = point.parts.connections.descriptors_max
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)
             if shell.clients.is_shared:

@@ -160,6 +160,10 @@ class Connections:
         """Return what limits the connections, and the used fraction of that limit."""
         return self._limited_by, max(len(self._table.connections), len(self.sockets)) / self._limits.connections
 
+    def descriptors_max(self) -> int:
+        """Return how many client sockets may be open. A fleet may return before its old connections have timed out."""
+        return min(self.possible or 0, 2 * self._limits.connections)
+
     def waiting_fill(self) -> float:
         return len(self._waiting) / self._limits.waiting_clients
 

@@ -30,7 +30,7 @@ class Port(contextlib.AsyncExitStack):
         super().__init__()
         self.events, self.settings = [], ClientPort(**settings)
         self.clients = Clients(self.events.append, (LOOPBACK, 0))
-        self.clients.descriptors_max, self.clients.waiting_fill = descriptors, lambda: fill
+        self.clients.descriptors_max, self.clients.waiting_fill = lambda: descriptors, lambda: fill
 
     async def __aenter__(self):
         await self.clients.configure(self.settings, b"lobby %d" % id(self))
@@ -135,7 +135,7 @@ async def test_silent_sockets_evict_no_login_and_make_way_when_descriptors_run_o
         assert not port.events
         silent[5].sendall(b"x")
         await until(lambda: port.seen(ClientBytes))
-        port.clients.descriptors_max = 10
+        port.clients.descriptors_max = lambda: 10
         port.connect(b"y")
         await until(lambda: len(port.seen(ClientBytes)) == 2)
         assert silent[0].recv(1) == b""
