@@ -166,3 +166,23 @@ async def test_no_keystroke_or_click_is_lost_on_the_alarms_screen(tmp_path, brow
             await page.get_by_role("navigation").get_by_role("link", name=screen).click()
             await expect(page.get_by_role("heading", level=1)).to_have_text(heading)
         await expect(main).not_to_contain_text("is saved")
+
+
+@pytest.mark.slow
+async def test_workers_are_shown_with_their_slices(tmp_path, browser, monkeypatch):
+    async with console_of(tmp_path) as console:
+        await console.cluster.admin.scale(connection_points=2, access_points=2, matcher_copies=2, exit_points=2)
+        status = await console.cluster.admin.status() | {"workers": 2}
+        for one in status["members"]:  # an in-memory cluster has no processes
+            one.update(worker=one["slot"], shared_process=f"shared-{one['slot']}", measures={"useful_share": 0.2})
+        monkeypatch.setattr(type(console.cluster.admin), "status", lambda _: asyncio.sleep(0, status))
+        monkeypatch.setattr("actors.web.console.watch.SAMPLE_S", 0.05)
+        async with opened(browser, f"{console.url}/cluster#{console.key}") as page:
+            await press(page, "link", "Cluster")
+            await expect(page.get_by_text("in worker 1")).to_have_count(4)
+            await expect(page.get_by_role("row", name="80")).to_have_count(2)
+            await check_screen(page)
+            await press(page, "link", "Size")
+            await expect(page.get_by_role("heading", name="2 workers")).to_be_visible()
+            await expect(page.get_by_role("main")).to_contain_text("workers=3")
+            await check_screen(page)
