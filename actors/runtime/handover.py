@@ -30,6 +30,8 @@ class Handover:
         """The inbox of each running slice, by its identity and lane port."""
         self.due: deque[Inbox] = deque()
         """The inboxes that are not empty."""
+        self.worked_ns = 0
+        """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
         self._is_running = self._is_scheduled = False
 
     def run(self) -> None:

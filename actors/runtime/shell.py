@@ -192,7 +192,7 @@ class Shell:
         self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms, handover=self._handover)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self._drain_due = False
-        self._drain_began_ns = self._drain_ended_ns = 0
+        self._drain_began_ns = 0
         self._ticked_ns = self._handled_ns = self._input_ns = perf_counter_ns()
         self.idling: Idling | None = None
         """How this process ticks while it is idle, or None if it always ticks every TICK_S."""
@@ -319,7 +319,9 @@ class Shell:
         dispatches Drained at once, which saves a callback. Do not call this method while instructions are being
         executed.
         """
-        if self._drain_due or began_ns - self._drain_ended_ns < IDLE_NS or perf_counter_ns() - began_ns > BRIEF_NS:
+        now_ns = perf_counter_ns()
+        if self._drain_due or began_ns - self._handover.worked_ns < IDLE_NS or now_ns - began_ns > BRIEF_NS:
+            self._handover.worked_ns = now_ns
             self._drain_soon()
         else:
             self._drain()
@@ -376,9 +378,9 @@ class Shell:
             self._fail(error)
             return
         self._flush()
-        self._drain_ended_ns = perf_counter_ns()
+        self._handover.worked_ns = perf_counter_ns()
         if self.measures is not None:
-            self.measures.worked(self._drain_ended_ns - began_ns)
+            self.measures.worked(self._handover.worked_ns - began_ns)
         if self._waits is not None and self._waits.acknowledged:
             self._waits.flushed(time.time_ns() // 1000)
 

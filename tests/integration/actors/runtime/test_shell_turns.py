@@ -226,3 +226,17 @@ async def test_ticks_add_no_rounds_to_a_state_machine_that_asks_for_one_in_each_
         for _ in range(10):
             await asyncio.sleep(0)
         assert sum(isinstance(event, Drained) for event in events) == 10
+
+
+@conversation
+async def test_a_slice_is_not_idle_while_another_slice_of_its_process_works(monkeypatch) -> None:
+    async with actors((MATCHER, 1), (ACCESS_POINT, 1)) as (one, other):
+        other.shell._handover = one.shell._handover
+        now_ns = shell.perf_counter_ns() + shell.IDLE_NS
+        monkeypatch.setattr(shell, "perf_counter_ns", lambda: now_ns)
+        story = Story(one, None)
+        other.shell.end_turn()
+        one.shell.input_ended(now_ns)
+        assert not story.told
+        await asyncio.sleep(0)
+        assert ("", DRAINED) in story.told
