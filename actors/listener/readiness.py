@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from http import HTTPStatus
+from typing import Any
 
 from actors.listener.proxies import Proxies
 from actors.listener.shared_acceptor import SharedAcceptor
@@ -41,7 +42,8 @@ class Readiness:
 
     def __init__(self, siblings: Siblings, proxies: Sequence[str], refused: Callable[[str, str], None]) -> None:
         self._siblings = siblings
-        self._proxies = Proxies(proxies, partial(asyncio.get_running_loop().call_soon_threadsafe, refused))
+        call_in_loop: Callable[..., Any] = asyncio.get_running_loop().call_soon_threadsafe
+        self._proxies = Proxies(proxies, partial(call_in_loop, refused))
         self._address = ""
         self._state = STARTING
         self._announcement: socket.socket | None = None
