@@ -203,7 +203,7 @@ def drops_untold(replace: Replace) -> None:
     replace(DropLog, "take", lambda self: {})
 
 
-@mutant("now and then a drop is not counted", seeds=20)
+@mutant("now and then a drop is not counted", seeds=40)
 def drop_not_counted(replace: Replace) -> None:
     original = DropLog.add
 
@@ -216,7 +216,7 @@ def drop_not_counted(replace: Replace) -> None:
     replace(DropLog, "add", add)
 
 
-@mutant("what is outdated is not counted as dropped", seeds=20)
+@mutant("what is outdated is not counted as dropped", seeds=40)
 def outdated_not_counted(replace: Replace) -> None:
     original = DropLog.add
 

@@ -61,7 +61,7 @@ def test_a_full_socket_is_sent_nothing():
     assert (fleet.got(0), fleet.gauges()["queued"]) == ([], 1)
 
 
-def test_only_the_first_batch_of_a_round_skips_the_queue():
+def test_only_the_first_bytes_of_a_round_skip_the_queue(monkeypatch):
     fleet, held = Fleet(1), []
 
     def hold(peer, instructions):
@@ -72,8 +72,10 @@ def test_only_the_first_batch_of_a_round_skips_the_queue():
     for _ in range(3):
         publish(fleet, [1])
     role = fleet.assembly.roles[fleet.peer]
+    limit = 2 * len(held[0][1].payload)
+    monkeypatch.setattr("cluster.connection_point.delivery.notification_writer.DIRECT_BYTES", limit)
     writes = [sum(isinstance(one, SendClient) for one in role.handle(Received(*message))) for message in held]
-    assert (writes, fleet.gauges()["queued"]) == ([1, 0, 0], 2)
+    assert (writes, fleet.gauges()["queued"]) == ([1, 1, 0], 1)
 
 
 def received_by_a_persistent_session(seed):

@@ -44,7 +44,7 @@ def tracked(site):
         "exit points": [key for role in exits for key in role._publishers],
         "output": list(assembly.matched_disk.marks().upto),
     }
-    return {table: {name for name, _ in keys} for table, keys in tables.items()}
+    return {table: {name for name, *_ in keys} for table, keys in tables.items()}
 
 
 @pytest.mark.full
