@@ -63,7 +63,7 @@ def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:
     parts = re.split(r"[\s=:]+", text.strip())
     named = " ".join(part for part in parts if part[:1].isalpha())
     rest = " ".join(part for part in parts if not part[:1].isalpha())
-    layer = layer_of(named)
+    layer = layer_of("connection_point" if named.lower() == "worker" else named)  # it gives a worker its number
     if layer is None:
         known = ", ".join(one.removesuffix("s") for one in LAYERS)
         raise click.UsageError(f"unknown layer {named or text!r}; expected one of {known}", ctx)
