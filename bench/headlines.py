@@ -27,11 +27,13 @@ COMMANDS = {
     "filters": "bench.devices --filters 100 --rates 2000 --seconds 8 --beside mosquitto nats",
     "topics": "bench.devices --table busy fan-out lone --brokers mosquitto kittiwake --seconds 8",
     "replay": "bench.replay",
+    "scaling": "bench.sweep --workload mqtt --sizes w1 w8 --rounds 5 --mosquitto",
 }
 SMALL = {
     "filters": "--clients 20 --filters 4 --rates 100 --seconds 0.5",
     "topics": "--seconds 0.5",
     "replay": "--readings 5000 --runs 1",
+    "scaling": "--devices 100 --rounds 1 --seconds 0.1",
 }
 """The options that `--small` appends to each command."""
 SCENARIOS = {
@@ -86,10 +88,22 @@ def _replay_rows(found: dict[str, Any]) -> Iterator[Row]:
     )
 
 
+def _scaling_rows(found: dict[str, Any]) -> Iterator[Row]:
+    (sweep,) = found["by_subscriptions"].values()
+    own, peer = sweep["sizes"]["w8"], sweep["mosquitto"]["w1"]
+    cores = "simulated in slowed time" if found["method"] == "slowed" else "real"
+    yield (
+        f"16,000 MQTT devices saturate eight workers on eight cores ({cores}), without a stored output",
+        f"{_number(own['publications_per_second'])} messages/s, {own['speedup']:.1f} times one process",
+        f"by topic, on its one core: Mosquitto {_number(peer['publications_per_second'])} messages/s",
+    )
+
+
 ROWS: dict[str, Callable[[dict[str, Any]], Iterator[Row]]] = {
     "filters": _filter_rows,
     "topics": _topic_rows,
     "replay": _replay_rows,
+    "scaling": _scaling_rows,
 }
 
 
