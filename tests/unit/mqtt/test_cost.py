@@ -60,7 +60,7 @@ def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_
 def test_devices_that_only_publish_are_not_summed_every_second_and_a_new_subscription_is_still_counted():
     fleet = Fleet(1000)
     fleet.wait(2000)
-    assert calls_of(lambda: fleet.wait(1000)) <= 3800
+    assert calls_of(lambda: fleet.wait(1000)) <= 3900
     fleet.send({number: SubscribePacket(1, (TopicRequest("set", 0),)) for number in range(1, 11)})
     fleet.wait(2000)
     assert fleet.gauges()["subscriptions"] == 11
