@@ -22,6 +22,8 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     is_sdk: bool = False
     is_full: bool | None = None
     """If not None, the message has no frames, and reports whether the write buffer of the client's socket is full."""
+    is_barrier: bool = False
+    """Whether this only answers a ToClient barrier."""
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
@@ -33,6 +35,8 @@ class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
     ended: bool = False
     taken: int = 0
     """Acknowledges this many more bytes of an SDK client's `FromClient.data`."""
+    is_barrier: bool = False
+    """Whether this only asks for a FromClient barrier, behind all frames that were forwarded so far."""
 
 
 AboutClient = FromClient | ToClient

@@ -52,6 +52,9 @@ class ClientEndpoint(ABC):
     def close(self) -> None:
         """Close the connection after the frames sent so far."""
 
+    def catch_up(self, time_ms: int) -> None:  # noqa: B027
+        """Make `has_unsubmitted` true until everything that the socket had received by `time_ms` is here."""
+
     def set_paused(self, paused: bool) -> None:  # noqa: B027
         """Stop or resume reading from the client. Clients without a socket are limited by their credit instead."""
 

@@ -126,7 +126,9 @@ class ForwardedClients:
         """Handle a message from another connection point about a forwarded client."""
         if isinstance(message, ToClient):
             home = self.homes.get(message.client)
-            if home is not None and home.slot == sender:
+            if message.is_barrier:
+                self.channel.send(sender, FromClient(message.client, b"", is_barrier=True))
+            elif home is not None and home.slot == sender:
                 home.client.received_from_home(message)
         elif self._early is None:
             self._from_client(sender, message)
@@ -142,7 +144,9 @@ class ForwardedClients:
         endpoint = self.endpoints.get(key)
         if endpoint is None:
             return  # the connection has already ended here
-        if message.is_full is None:
+        if message.is_barrier:
+            endpoint.barriers -= 1
+        elif message.is_full is None:
             endpoint.submit(message, self._turns)
         else:
             self._connections.full(endpoint.connection.number, message.is_full)
@@ -168,6 +172,7 @@ class ForwardedEndpoint(ClientEndpoint):
         self._key = key
         self.connection = connections.new(number, self, *identity)
         self.connection.is_mqtt, self.connection.forwarded_by = self.IS_MQTT, key[0]
+        self.barriers, self._barrier_ms = 0, -1
         self._is_starting = False
         """Whether only an MQTT client's login frame (Hello) has been forwarded so far.
 
@@ -176,7 +181,12 @@ class ForwardedEndpoint(ClientEndpoint):
 
     @property
     def has_unsubmitted(self) -> bool:
-        return self._is_starting
+        return self._is_starting or self.barriers > 0
+
+    def catch_up(self, time_ms: int) -> None:
+        if time_ms > self._barrier_ms:
+            self.barriers, self._barrier_ms = self.barriers + 1, time_ms
+            self._owner.channel.send(self._key[0], ToClient(self._key[1], b"", is_barrier=True))
 
     def submit(self, message: FromClient, turns: Turns) -> None:
         self._is_starting = message.identity is not None

@@ -67,6 +67,9 @@ class Takeovers:
 
     def must_wait(self, connection: Connection, older: Session) -> bool:
         """Return whether a new connection must let the older one handle its received packets, or move, first."""
+        if older.connection in self._table.connections:
+            # The DISCONNECT of a forwarded connection, which discards its will, may still be on its way here.
+            self._table.connections[older.connection].endpoint.catch_up(connection.since_ms)
         return self._delays_login(older) and self._clock.now_ms - connection.heard_ms < WAIT_MS
 
     def after_wait(self, older: Session, action: Action) -> None:
@@ -158,10 +161,7 @@ class Takeovers:
         durable = session.durable
         if durable is not None and (durable.frozen_to is not None or durable.arriving is not None):
             return self._table.sessions.get(durable.number) is session
-        # The DISCONNECT of a forwarded connection, which discards its will, may still be on its way here.
-        connection = None if session.connection is None else self._table.connections.get(session.connection)
-        has_will = durable is not None and durable.mqtt is not None and durable.mqtt.will is not None
-        return (has_will and connection is not None and connection.forwarded_by is not None) or self._is_busy(session)
+        return self._is_busy(session)
 
     def _is_busy(self, session: Session) -> bool:
         if session.awaits_socket:
