@@ -31,7 +31,7 @@ from autoscaler.inputs.signals import (
 )
 from cluster.errors import KittiwakeError, newer_format
 
-VERSION: Final = 4
+VERSION: Final = 5
 CLUSTER: Final = "cluster"
 
 SCHEMA: Final = pa.schema(

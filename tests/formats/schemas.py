@@ -150,7 +150,7 @@ def formats():
         Format("coordinator", store.FORMAT, coordinator),
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
-        Format("notes", 1, describe_types(will=DueWill, older=OlderValues)),
+        Format("notes", 2, describe_types(will=DueWill, older=OlderValues)),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),
