@@ -24,6 +24,8 @@ class DataFile(msgspec.Struct, frozen=True):
     times_us: tuple[int, int]
     serials: tuple[int, int]
     """The range of the column that grows with each commit: `_batch`, or `version` for aggregates."""
+    nulls: tuple[int, int] = (0, 0)
+    """The number of nulls in these two columns of a new file. Only the rows of other programs have any."""
 
 
 def to_merge(files: Sequence[DataFile]) -> list[DataFile]:
