@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from actors.extras import EXTRA_OF, missing_extra
-from actors.pipeline.places import log_of, settings_of, table_statuses
+from actors.pipeline.places import log_of, s3_keys, settings_of, table_statuses
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.failure_policy import FailurePolicy
@@ -54,6 +54,7 @@ class Loader:
         self._active_s = time.monotonic()
         self._failing_since_s: dict[str, float] = {}
         self._failures = FailurePolicy(1, RETRY_S, random.random)
+        self._keys: list[bytes] = []
 
     def report(self) -> PipelineReport:
         report, now_s = self._report, time.monotonic()
@@ -74,14 +75,19 @@ class Loader:
                     log.warning("cannot run: %s", text)
                 self._report.state, self._report.error = "failed", text
                 self._step("")
-                if spark is not None and not _is_working(spark):
+                if spark is not None and not self._is_usable(spark):
                     return
                 self._pause_after_failure()
 
     def _start_spark(self) -> SparkSession:
         from cluster.spark.session import session
 
+        self._keys = s3_keys(self.config)
         return session(f"kittiwake-{self.config.name}", master=settings_of(self.config).spark)
+
+    def _is_usable(self, spark: SparkSession) -> bool:
+        # In the driver and in each executor, Hadoop's S3 client keeps its first keys until the JVM ends.
+        return s3_keys(self.config) == self._keys and _is_working(spark)
 
     def _run_rounds(self, spark: SparkSession) -> None:
         """Run rounds until the configuration is replaced."""
@@ -95,7 +101,7 @@ class Loader:
             statuses = pipeline.run_round()
             self._record(statuses, begun_s)
             failed = [one for one in statuses if one.error]
-            if failed and not _is_working(spark):
+            if failed and not self._is_usable(spark):
                 raise KittiwakeError(f"the Spark session is lost: {failed[0].error}")
             if len(failed) == len(statuses):
                 self._pause_after_failure()

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl
 
 from msgspec.structs import replace
 
@@ -33,6 +36,17 @@ def log_of(config: Config) -> Log:
     from cluster.output.reader import open_log
 
     return open_log(output_location(config))
+
+
+def s3_keys(config: Config) -> list[bytes]:
+    """Return the contents of the readable credentials files of the log and the tables."""
+    from actors.storage.output_storage import output_location
+
+    keys = []
+    for place in (output_location(config), settings_of(config).to):
+        with suppress(KeyError, OSError):
+            keys.append(Path(dict(parse_qsl(place.partition("?")[2]))["credentials_file"]).read_bytes())
+    return keys
 
 
 def table_statuses(config: Config) -> list[TableStatus]:
