@@ -38,6 +38,7 @@ SOURCE_SINCE = (4, 2)
 """The first Spark release whose Python data sources can limit a micro-batch."""
 QUERY_SETTINGS = {"spark.sql.session.timeZone": "UTC", "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS"}
 
+TASK_HEAP_BYTES = 128 * 2**20
 FEW_ROWS = 300_000
 SETTINGS_FOR_FEW = {
     JAVA_OPTIONS: "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
@@ -129,10 +130,12 @@ def _connect(app: str, url: str) -> SparkSession:
 
 def _start(app: str, master: str | None, java: str | None, given: dict[str, str]) -> SparkSession:
     """Start a classic session, whose driver is this process's JVM."""
+    heap = "1g"  # Spark's default
     with ExitStack() as starting:
         if "PYSPARK_GATEWAY_PORT" in os.environ:  # spark-submit has started the JVM, and its settings come first
             SparkContext._ensure_initialized()
             submitted = SparkConf()
+            heap = submitted.get("spark.driver.memory", heap)
             settings = {name: value for name, value in QUERY_SETTINGS.items() if not submitted.contains(name)} | given
         else:
             found = find_java(java)
@@ -142,12 +145,21 @@ def _start(app: str, master: str | None, java: str | None, given: dict[str, str]
             home = starting.enter_context(java_home(found))
             starting.enter_context(_variables(_launch_environment(home, master)))
         if master is not None:  # for Spark, `local` means a single core
-            settings["spark.master"] = f"local[{whole_cores()}]" if master == "local" else master
+            settings["spark.master"] = (
+                _local_master(settings.get("spark.driver.memory", heap)) if master == "local" else master
+            )
         builder = SparkSession.builder.appName(app)
         for name, value in settings.items():
             builder = builder.config(name, value)
         with _unwarned():
             return builder.getOrCreate()
+
+
+def _local_master(heap: str) -> str:
+    """Return a master with a task for each usable core, or as many as a heap of this size, such as `4g`, can hold."""
+    size = re.match(r"\s*(\d+)([kmgt])", heap.lower())
+    tasks = int(size[1]) * 1024 ** " kmgt".index(size[2]) // TASK_HEAP_BYTES if size else whole_cores()
+    return f"local[{max(min(whole_cores(), tasks), 1)}]"
 
 
 def _configured_master() -> str | None:
