@@ -4,6 +4,7 @@
     spark.read.format("kittiwake").load("out/")                  see cluster.spark.source
     spark.readStream.format("kittiwake").load("out/")
     read(spark, "out/", filter="no2 > 40")                       see cluster.spark.frames
+    read_table(spark, "lake/air")                                see cluster.spark.tables
     number("no2"), text("station"), flag("door")                 see cluster.spark.attributes
 
 Requires the `analytics` extra.
@@ -19,6 +20,7 @@ Requires the `analytics` extra.
     partitions    divides segments among Spark tasks, and reads them
     opening       opens the log for a query
     frames        creates DataFrames
+    tables        reads the pipeline's tables
     segments      reads segments with Spark's own Parquet reader
     storage       a folder or an S3 prefix as Spark sees it
     filters       translates a filter into a Spark column
@@ -34,5 +36,6 @@ from cluster.spark.attributes import flag, number, text
 from cluster.spark.frames import follow, read
 from cluster.spark.java import find_java
 from cluster.spark.session import register, session
+from cluster.spark.tables import read_table
 
-__all__ = ["find_java", "flag", "follow", "number", "read", "register", "session", "text"]
+__all__ = ["find_java", "flag", "follow", "number", "read", "read_table", "register", "session", "text"]
