@@ -57,7 +57,7 @@ async def prepare_table(connection: Connection, name: str, columns: Mapping[str,
     table, ledger = sql.Identifier(*parts), sql.Identifier(*parts[:-1], postgres_ledger.TABLE)
     if not await exists(*parts[:-1], postgres_ledger.TABLE):
         await create(f"the table {postgres_ledger.TABLE}", postgres_ledger.DEFINITION, ledger)
-    if not await exists(*parts):
+    if is_new := not await exists(*parts):
         await create(f"the table {name}", "CREATE TABLE IF NOT EXISTS {} ()", table)
     defaults: dict[str, bool] = dict(await (await connection.execute(_COLUMNS, [table.as_string()])).fetchall())
     names: list[str] = []
@@ -68,6 +68,8 @@ async def prepare_table(connection: Connection, name: str, columns: Mapping[str,
             what, statement = f"the column {column} {kind} in {name}", "ALTER TABLE {} ADD IF NOT EXISTS {} {}"
             await create(what, statement, table, sql.Identifier(column), sql.SQL(kind))
         names.append(column)
+    if is_new and columns["time"].lower().startswith("timestamp"):  # every chart selects a range of times
+        await create(f"an index on {name}", "CREATE INDEX ON {} (time)", table)
     ((needs_insert, partition_key),) = await (await connection.execute(_TRAITS, [table.as_string()])).fetchall()
     listed, values = sql.SQL(", ").join(map(sql.Identifier, names)), [f"${n + 1}" for n in range(len(names))]
     template = f"INSERT INTO {{}} ({{}}) VALUES ({', '.join(values)})" if needs_insert else "COPY {} ({}) FROM STDIN"
