@@ -35,6 +35,7 @@ How readings enter and leave:
     mqtt/              MQTT packets, and their translation to client frames
     payloads/          converts a topic and payload to attributes
     reading_time       decides when a reading was taken
+    devices            decides whether a message is a reading, and which device it belongs to
     ngsi/              the data model of FIWARE NGSI-v2
     uplink/            forwards readings to another broker through an outbox on disk
     links/             forwards readings between clusters, or to and from an MQTT broker

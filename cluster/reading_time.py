@@ -33,6 +33,8 @@ AHEAD_S: Final = 3_600
 COUNTER_MAX: Final = 10**8
 """A smaller number in `time` is an uptime, a duration or the time of an unset clock, and no timestamp."""
 YEAR_1_S: Final = -62_135_596_800
+ARCHIVE_S: Final = (YEAR_1_S + COUNTER_MAX, -86_400)
+"""The valid times before COUNTER_MAX. The others are from an unset clock, which counts from the year 1 or 1970."""
 
 _DAY = r"\d{4}[-/.]\d\d?[-/.]\d\d?|\d{8}"
 _CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d{6}(?:[.,]\d+)?|\d{4}|\d\d"
@@ -68,7 +70,9 @@ def reading_time_s(
     own = attributes.get(name)
     if own is not None and (_TEXT_TIME.fullmatch(own) if isinstance(own, str) else abs(own) >= COUNTER_MAX):
         own_s = seconds_at(own)
-        if own_s is not None and YEAR_1_S <= own_s <= accepted_s + ahead_s:
+        if own_s is not None and (
+            COUNTER_MAX <= own_s <= accepted_s + ahead_s or ARCHIVE_S[0] <= own_s <= ARCHIVE_S[1]
+        ):
             return own_s
     sent_s = first_accepted_s(attributes, accepted_s) or accepted_s
     offset_s = attributes.get(TIME_OFFSET)

@@ -27,7 +27,7 @@ FLOORS = (
     ("errors", "messages"),
     ("helpers",),
     ("wire", "past", "failure_policy", "health", "quota"),
-    ("language", "reading_time"),
+    ("language", "reading_time", "devices"),
     ("folding",),
     ("conditions", "payloads", "interest"),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),

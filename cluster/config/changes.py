@@ -39,6 +39,7 @@ _WEB_SOCKET = ("web.enabled", "web.host", "web.port")
 _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
 _LATER_DEFAULTS = [
     ("pipeline", None),
+    ("device_key", None),
     ("folding.divide_keys", FoldingSettings().divide_keys),
     *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),
     *((f"rebalancing.{name}", value) for name, value in msgspec.structs.asdict(RebalancingSettings()).items()),

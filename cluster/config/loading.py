@@ -79,6 +79,9 @@ def _with_pipeline_defaults(document: dict[str, Any], source: str, lines: Lines 
         pipeline = pipeline | {"tables": {name: {} if one is None else one for name, one in tables.items()}}
         for name, given in pipeline["tables"].items():
             settings_from(given, TableSettings, source, lines, ("pipeline", "tables", name))
+    if (key := document.get("device_key")) and isinstance(tables := pipeline.get("tables", {"readings": {}}), dict):
+        settings_from({"device_key": key}, Config, source, lines)  # so that an error names this setting
+        pipeline = pipeline | {"tables": {name: {"key": key} | one for name, one in tables.items()}}
     if isinstance(output, dict):
         defaults = {"all": True} if "path" in output else asdict(LOCAL_OUTPUT)
         output = defaults | output

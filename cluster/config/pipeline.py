@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Annotated, Literal
 
-from msgspec import Meta, field
+from msgspec import Meta, field, structs
 
 from cluster.config.base import File, Settings
 
@@ -16,6 +16,7 @@ REJECTED_SUFFIX = "_rejected"
 Period = Literal["1h", "1d"]
 ColumnType = Literal["double", "long", "string", "boolean"]
 Attribute = Annotated[str, Meta(min_length=1)]
+DeviceKey = Attribute | Annotated[tuple[Attribute, ...], Meta(min_length=1, max_length=16)]
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,39}")
 _SPARK = re.compile(r"local(\[(\*|[1-9]\d*)\])?|(spark|sc)://\S+")
@@ -25,7 +26,12 @@ class TableSettings(Settings, frozen=True):
     """A Delta table with one row per publication, and its aggregates.
 
     filter: The publications that the table takes, as a filter without a rule. `*` selects every reading.
-    key: The attribute that names the station or device, by which the aggregates are grouped.
+    messages: `readings`, or `all` to take commands, discovery, availability and wills too. null is `readings`, except
+    for a table from version 0.15 or earlier that has a `filter`.
+    key: The attribute that names the device, or a list of them. The aggregates are grouped by it. `device_key` replaces
+    the default.
+    fallback: Whether a row without the key is named by `device` or its topic. null is true, except for a table from
+    version 0.15 or earlier.
     time: The attribute with the device's timestamp.
     columns: The types of attributes: `double`, `long`, `string` or `boolean`. Other attributes are added as they
     appear, numbers as `double`.
@@ -38,7 +44,7 @@ class TableSettings(Settings, frozen=True):
     """
 
     filter: str = "*"
-    key: Attribute = "station"
+    key: DeviceKey = "station"
     time: Attribute = "time"
     columns: dict[str, ColumnType] = {}
     expect: dict[str, str] = {}
@@ -46,6 +52,17 @@ class TableSettings(Settings, frozen=True):
     timezone: str = "UTC"
     stamps: Literal["end", "start"] = "end"
     publish: bool = False
+    messages: Literal["readings", "all"] | None = None
+    fallback: bool | None = None
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        return (self.key,) if isinstance(self.key, str) else self.key
+
+    def as_released(self) -> TableSettings:
+        """Return the settings for a table from version 0.15 or earlier, whose filter may select wills on purpose."""
+        messages = self.messages or ("readings" if self.selection == "true" else "all")
+        return structs.replace(self, messages=messages, fallback=bool(self.fallback))
 
     @property
     def selection(self) -> str:
@@ -129,7 +146,7 @@ def _table_errors(name: str, table: TableSettings) -> Iterator[tuple[tuple[str, 
         yield ("every",), "lists a period twice"
     if table.publish and not table.every:
         yield ("publish",), "publishes the aggregates, so it needs `every`, such as every: [1h]"
-    if table.key == table.time:
+    if table.time in table.keys:
         yield ("key",), "is also the attribute with the time"
     seen: dict[str, str] = {}
     for column in table.columns:

@@ -26,7 +26,7 @@ from cluster.config.listeners import (
 from cluster.config.logs import LogSettings
 from cluster.config.machines import LaneSettings, RaySettings, StoreSettings
 from cluster.config.ngsi import NgsiSettings
-from cluster.config.pipeline import PipelineSettings
+from cluster.config.pipeline import DeviceKey, PipelineSettings
 from cluster.config.sinks import Sink
 from cluster.config.web import WebSettings
 from cluster.helpers.loopback import is_loopback
@@ -492,6 +492,8 @@ class Config(Settings, frozen=True):
     FILTER, webhook: {url: URL}}`.
     pipeline: Loads the readings into Delta Lake tables with Spark: `{to: FOLDER}`. It makes `output.all` default to
     true. Without `output.path`, the output is written to `output`, and kept for 7 days or up to 8 GiB.
+    device_key: The attribute that names a device, or a list of them, such as `[customer, station]`. It is the default
+    `key` of the pipeline's tables.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -522,6 +524,7 @@ class Config(Settings, frozen=True):
     pipeline: PipelineSettings | None = None
     processes: ProcessSettings = ProcessSettings()
     rebalancing: RebalancingSettings = RebalancingSettings()
+    device_key: DeviceKey | None = None
 
     @property
     def starts_shared(self) -> bool:

@@ -17,7 +17,7 @@ import numpy as np
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
-from cluster.wire.content import CONTENT, CONTINUED, content_attributes, take_content
+from cluster.wire.content import ABOUT_HEADS, CONTENT, CONTINUED, Content, content_attributes, take_content
 from cluster.wire.results import PER_SEPARATOR, SCOPE_ATTRIBUTE
 
 FEW = 64
@@ -30,7 +30,8 @@ _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).de
 def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[str, bool | int | float | str | None]:
     """Decode a publication's attributes, and drop the raw MQTT content unless `with_payload` is set.
 
-    A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key.
+    A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key. A will or
+    a message on a side topic keeps its mark.
     """
     attributes = _decode(publication)
     if with_payload and type(text := attributes.get(CONTENT)) is str and not text.startswith(PER_SEPARATOR):
@@ -43,6 +44,9 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     if CONTENT in attributes and not (
         SCOPE_ATTRIBUTE in attributes and str(attributes[CONTENT]).startswith(PER_SEPARATOR)
     ):
+        if type(text := attributes[CONTENT]) is str and text.startswith(ABOUT_HEADS, 1):
+            mark = Content(about=(take_content(attributes) or Content()).about)
+            return {CONTENT: "-" + content_attributes(mark, sys.maxsize)[CONTENT][1:], **attributes}
         del attributes[CONTENT]
         if CONTINUED in attributes:
             number = 1

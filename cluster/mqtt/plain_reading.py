@@ -1,7 +1,7 @@
 """A fast decoder for a socket read that contains exactly one typical PUBLISH, or only successful PUBACKs.
 
-A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic without `split`, no properties and a short,
-non-empty payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. Those modules
+A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic without `split`, no properties, no mark and a
+short, non-empty payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. They
 handle all other reads, including malformed ones.
 """
 
@@ -71,8 +71,8 @@ class PlainReader:
                 begin += 1
         except LookupError:
             return None
-        payload = data[begin:]
-        if not payload or topic[0] == "$" or self._payloads.meaning(topic).split:
+        payload, meaning = data[begin:], self._payloads.meaning(topic)
+        if not payload or topic[0] == "$" or meaning.split or (meaning.side and meaning.about(payload)):
             return None
         try:
             content = head + payload.decode()

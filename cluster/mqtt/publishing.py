@@ -36,7 +36,7 @@ from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
 from cluster.payloads.decoded import TooManyReadingsError, Value
-from cluster.wire.content import Content, content_attributes, payload_attributes
+from cluster.wire.content import About, Content, content_attributes, payload_attributes
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
     ACKNOWLEDGE_NONE,
@@ -444,7 +444,7 @@ class MqttPublishing:
             return
         packet = PublishPacket(will.topic, will.payload, will.qos, will.retain, properties=will.properties)
         try:
-            self._will = packet, publication_of(packet, self._settings, self._payloads)
+            self._will = packet, publication_of(packet, self._settings, self._payloads, is_will=True)
         except TooManyReadingsError as error:
             self._log("will refused", will.topic, error.reason)
 
@@ -481,7 +481,12 @@ class MqttPublishing:
 
 
 def publication_of(
-    packet: PublishPacket, settings: MqttSettings, payloads: PayloadReader, *, may_split: bool = True
+    packet: PublishPacket,
+    settings: MqttSettings,
+    payloads: PayloadReader,
+    *,
+    may_split: bool = True,
+    is_will: bool = False,
 ) -> bytes:
     """Encode a message as a publication. The payload's attributes are omitted if they make it too large.
 
@@ -491,16 +496,20 @@ def publication_of(
         ViolationError: It is too large even without the attributes.
         TooManyReadingsError: It is too large to be split.
     """
-    if packet.properties is NO_PROPERTIES:
+    meaning = payloads.meaning(packet.topic)
+    about = meaning.about(packet.payload) if meaning.side else None
+    if is_will:
+        about = About("will", about.names if about else {})
+    if packet.properties is NO_PROPERTIES and about is None:
         carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
     else:
-        carried = content_attributes(_content(packet), settings.string_bytes)
+        carried = content_attributes(_content(packet, about), settings.string_bytes)
     if len(carried) < settings.attributes:
         topic, content_type = packet.topic, packet.properties.content_type
-        if may_split and payloads.meaning(topic).split:
+        if may_split and meaning.split:
             attributes, *others = readings = payloads.readings(topic, packet.payload, len(carried), content_type)
             if others:
-                return _split_message_of(packet, readings, settings, payloads)
+                return _split_message_of(topic, _content(packet, about), readings, settings, payloads)
         else:
             attributes = payloads.attributes(topic, packet.payload, len(carried), content_type)
         data = _encode(carried | attributes)
@@ -514,12 +523,12 @@ def publication_of(
 
 
 def _split_message_of(
-    packet: PublishPacket, readings: list[dict[str, Value]], settings: MqttSettings, payloads: PayloadReader
+    topic: str, content: Content, readings: list[dict[str, Value]], settings: MqttSettings, payloads: PayloadReader
 ) -> bytes:
     limit = settings.publication_bytes
-    if message := split_message(_content(packet), packet.topic, readings, settings.string_bytes, limit):
+    if message := split_message(content, topic, readings, settings.string_bytes, limit):
         return message
-    payloads.record_too_large(packet.topic, packet.payload)
+    payloads.record_too_large(topic, content.payload)
     raise TooManyReadingsError(f"its {len(readings)} readings take more than {limit:,} bytes; send fewer")
 
 
@@ -529,11 +538,12 @@ def _merged(batch: list[Publish]) -> Publish:
     return msgspec.structs.replace(batch[0], lengths=lengths, payload=payload, keys=keys)
 
 
-def _content(packet: PublishPacket) -> Content:
+def _content(packet: PublishPacket, about: About | None) -> Content:
     """Return the payload and properties that subscribers receive unchanged."""
     properties = packet.properties
     indicator = properties.payload_format_indicator
     return Content(
+        about=about,
         payload=packet.payload,
         qos=packet.qos,
         retain=packet.retain,

@@ -126,3 +126,64 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
 
 If a payload rule names a preset and sets its own `topic`, it gets the settings of the preset's first pattern.
 """
+
+LOCATION_OR_WILL: Final = "location or will"
+"""OwnTracks sends both on one topic. Only the payload identifies a will that another broker has published."""
+
+SIDE_TOPICS: Final[dict[str, tuple[tuple[str, str, str], ...]]] = {
+    "the-things-stack": (
+        ("command", r"/down/(push|replace)$", "/up"),
+        ("response", r"/down/\w+$", "/up"),
+        ("discovery", r"/join$", "/up"),
+        ("reading", r"/(location/solved|service/data|up/normalized)$", "/up"),
+    ),
+    "chirpstack": (
+        ("command", r"/command/\w+$", "/event/up"),
+        ("response", r"/event/(ack|txack|log|error)$", "/event/up"),
+        ("discovery", r"/event/join$", "/event/up"),
+        ("bridge", r"(^|/)gateway/[0-9a-f]{16}/(event|state|command)/\w+$", "#"),
+    ),
+    "zigbee2mqtt": (
+        ("availability", r"/availability$", ""),
+        ("bridge", r"/bridge/.+", "/bridge"),
+        ("command", r"/[sg]et(/.*)?$", ""),
+        ("reading", r"/action$", ""),
+    ),
+    "tasmota": (
+        ("availability", r"/LWT$", "/SENSOR"),
+        ("discovery", r"/INFO\d$", "/SENSOR"),
+        ("discovery", r"^tasmota/discovery/", "#"),
+        ("command", r"(^|/)cmnd/(.*/)?.*", r"\1tele/\2SENSOR"),
+        ("reading", r"^(?=.*/STATUS(?:8|10)$)(|.*?/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
+        ("response", r"(^|/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
+    ),
+    "shelly": (
+        ("command", r"^shellies/command$", "#"),
+        ("discovery", r"^shellies/announce$", "#"),
+        ("availability", r"/online$", "/events/rpc"),
+        ("discovery", r"/announce$", "/events/rpc"),
+        ("command", r"/(command(/.*)?|set|(?<!/events/)rpc)$", "/events/rpc"),
+    ),
+    "owntracks": (
+        ("command", r"/cmd$", ""),
+        ("discovery", r"/(dump|info|status|waypoints?)$", ""),
+        ("reading", r"/(beacon|event|step)$", ""),
+        (LOCATION_OR_WILL, r"$", ""),
+    ),
+    "fiware": (
+        ("command", r"^(?:/json|/ul)?(/[^/]*/[^/]*)/cmd$", r"/json\1/attrs"),
+        ("response", r"/cmdexe$", "/attrs"),
+        ("discovery", r"^(?:/json|/ul)?(/[^/]*/[^/]*)/configuration/(commands|values)$", r"/json\1/attrs"),
+    ),
+}
+"""The other topics of each preset's devices, as (kind of message, regular expression, replacement).
+
+The first entry applies whose replacement turns the topic into one of the rule's own, which then names the device. This
+also works for a rule with another `topic`. The replacement `#` is for topics that belong to no device.
+"""
+
+STANDARD_TOPICS: Final = (
+    r"(?:^|/)(?:(?P<discovery>homeassistant/(?:[^/]+/){2,3}config$)|(?P<bridge>homeassistant/status$|spBv1\.0/STATE/)"
+    r"|spBv1\.0/[^/]*/[ND](?:(?P<command>CMD)|(?P<offline>DEATH))/)"
+)
+"""Finds the side topics that need no preset. The group's name is the kind of message."""

@@ -43,7 +43,7 @@ from cluster.payloads.formats import (
     json_lines,
 )
 from cluster.payloads.garbage import without_collections
-from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules
+from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules, meaning_of
 from cluster.payloads.senml import is_pack
 from cluster.payloads.sharing import Described, described
 from cluster.payloads.sparkplug import SparkplugDecoder, is_sparkplug_topic
@@ -303,10 +303,10 @@ class PayloadReader:
 
     def meaning(self, topic: str) -> TopicMeaning:
         """Return how to read this topic's payloads, according to the first configured payload rule that matches."""
-        if not self._rules:
+        if not (self._rules or "spBv1.0/" in topic or "homeassistant/" in topic):
             return _WITHOUT_RULE
         if (meaning := self._known.get(topic)) is None:
-            meaning = next(filter(None, (rule.meaning(topic) for rule in self._rules)), _WITHOUT_RULE)
+            meaning = meaning_of(topic, self._rules, _WITHOUT_RULE)
             if len(self._known) >= _KNOWN_TOPICS:
                 self._known.clear()
             if len(topic) <= _KNOWN_TOPIC_LENGTH:

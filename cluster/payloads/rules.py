@@ -16,12 +16,16 @@ import msgspec
 from cluster.errors import ConfigError
 from cluster.payloads.flattening import NAME_BYTES
 from cluster.payloads.mapping import ValueMapping
-from cluster.payloads.presets import PRESETS
+from cluster.payloads.presets import LOCATION_OR_WILL, PRESETS, SIDE_TOPICS, STANDARD_TOPICS
+from cluster.wire.content import About
 
 AUTO: Final = "auto"
 """The format of a rule that leaves the format to be detected."""
 
 _PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")
+_STANDARD = re.compile(STANDARD_TOPICS)
+_STATE = re.compile(rb'\s*(?:\{\s*"state"\s*:\s*)?"?(?:(?P<online>online|true)|(?P<offline>offline|false))\b', re.I)
+_WILL = re.compile(rb'"_type"\s*:\s*"lwt"')
 
 
 class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -61,6 +65,17 @@ class TopicMeaning(msgspec.Struct, frozen=True):
     """
     split: bool = False
     """Whether each reading of a message is a publication of its own."""
+    side: About | None = None
+    """What the topic alone shows, if it is a side topic."""
+
+    def about(self, payload: bytes) -> About | None:
+        """Return the mark of a message on this topic, or None for an ordinary reading."""
+        side = self.side
+        if side and side.kind == LOCATION_OR_WILL:
+            return About("will", side.names) if _WILL.search(payload) else None
+        if side and side.kind == "availability" and (state := _STATE.match(payload)):
+            return About(str(state.lastgroup), side.names)
+        return side
 
 
 class CompiledRule:
@@ -85,6 +100,7 @@ class CompiledRule:
         if rule.timezone != "UTC":
             sources.setdefault("time", ["time"])
         mapping = ValueMapping(sources, rule.numbers, rule.timezone) if sources or rule.numbers else None
+        self._sides = [(kind, re.compile(old), new) for kind, old, new in SIDE_TOPICS.get(rule.preset or "", ())]
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
         self.general = TopicMeaning(
@@ -101,6 +117,31 @@ class CompiledRule:
         if not value or value == "topic" or len(value.encode()) > NAME_BYTES:
             value = "value"
         return msgspec.structs.replace(self.general, attributes=levels, value=value)
+
+    def side(self, topic: str) -> About | None:
+        """Return what a side topic of this rule's preset is about, or None for any other topic."""
+        for kind, pattern, replacement in self._sides:
+            if not pattern.search(topic):
+                continue
+            if replacement == "#":
+                return About(kind)
+            if found := self._pattern.fullmatch(pattern.sub(replacement, topic, 1)):
+                levels = {} if kind == "bridge" else dict(zip(self._names, found.groups(), strict=True))
+                levels.pop("name", None)  # a preset's level for the quantity
+                sources = self.general.mapping.sources.items() if self.general.mapping else ()
+                return About(kind, levels | {name: levels[at[0]] for name, at in sources if at and at[0] in levels})
+        return None
+
+
+def meaning_of(topic: str, rules: list[CompiledRule], default: TopicMeaning) -> TopicMeaning:
+    """Apply the first rule that matches. Only the presets up to that rule can make the topic a side topic."""
+    side = About(str(found.lastgroup)) if (found := _STANDARD.search(topic)) else None
+    meaning = None
+    for rule in rules:
+        side = side or rule.side(topic)
+        if meaning := rule.meaning(topic):
+            break
+    return msgspec.structs.replace(meaning or default, side=side) if side else meaning or default
 
 
 def compile_rules(rules: tuple[PayloadRule, ...], has_devices: bool) -> list[CompiledRule]:

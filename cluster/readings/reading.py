@@ -1,6 +1,6 @@
 """Extracts measurements (station, quantity, value, time, location) from a publication's attributes.
 
-If the attribute `quantity` names another attribute, as in Madrid's files, the publication has that one reading.
+If the attribute `quantity` names a number or a text, as in Madrid's files, the publication has that one reading.
 Otherwise each numeric attribute is a reading, except those named in ReadingColumns. Station names may be numbers.
 
 `cluster/reading_time.py` defines a reading's time.
@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from cluster.devices import station_name as station_name
 from cluster.language.normal import Value
 from cluster.reading_time import AHEAD_S, STAMPS, TIME, reading_time_s
 
@@ -60,7 +61,7 @@ class Reading(NamedTuple):
 def readings_of(attributes: Mapping[str, Value], columns: ReadingColumns, accepted_s: float) -> list[Reading]:
     """Extract the readings of one publication, which the cluster accepted at the Unix time `accepted_s`."""
     named = attributes.get(columns.quantity)
-    if isinstance(named, str):
+    if isinstance(named, str) and type(attributes.get(named)) in (int, float, str):
         quantities = [named]
     else:
         passed_over = columns.not_measured
@@ -77,12 +78,3 @@ def readings_of(attributes: Mapping[str, Value], columns: ReadingColumns, accept
 
 def _number(value: Value) -> float | None:
     return float(value) if type(value) is float or type(value) is int else None
-
-
-def station_name(value: Value) -> str | None:
-    """Convert a station attribute to a name. Both 28 and 28.0 become "28"."""
-    if value is None or isinstance(value, bool):
-        return None
-    if isinstance(value, float) and value.is_integer() and abs(value) < 2**53:
-        return str(int(value))
-    return str(value)

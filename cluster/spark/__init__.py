@@ -26,6 +26,7 @@ Requires the `analytics` extra.
     filters       translates a filter into a Spark column
     places        translates the geo predicates
     attributes    selects an attribute as a column, regardless of its type
+    devices       whether a row is a reading, and the name of its device
     jobs/         the jobs of `kittiwake analyse`
     pipeline/     loads the log into typed Delta Lake tables
 """

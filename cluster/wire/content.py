@@ -9,11 +9,15 @@ that precede all others:
 
 A publication thus remains a single map, which every layer and storage format already handles. Matchers skip these
 attributes like any other that no filter mentions.
+
+The first property is `about`, if there is one. Where the matched output keeps no payload, it keeps that property with
+"-" as the QoS. This is no valid content, so every reader removes it.
 """
 
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -26,6 +30,8 @@ _PLAIN, _RETAINED, BINARY, PROPERTIES = 0x40, 1, 2, 4
 CONTINUED = f"{CONTENT}1"
 PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
 """Maps the two-character header of the common case (UTF-8 payload, no properties) to (qos, retain)."""
+ABOUT_HEADS = tuple(chr(_PLAIN | PROPERTIES | marks) + '{"about":' for marks in range(4))
+"""What follows the QoS in a content that has `about`."""
 
 NOT_IN_TEXT = "\x00-\x1f\x7f-\x9f\ufdd0-\ufdef" + "".join(
     chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF)
@@ -35,6 +41,14 @@ NOT_IN_TEXT = "\x00-\x1f\x7f-\x9f\ufdd0-\ufdef" + "".join(
 _Text = Annotated[str, Meta(pattern=rf"^[^{NOT_IN_TEXT}]*\Z")]
 
 
+class About(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The mark of a will or of a message on a side topic (`cluster/devices.py`). Subscribers do not see it."""
+
+    kind: str
+    names: dict[str, str] = {}
+    """The attributes that the device's readings get from their topic."""
+
+
 class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The raw payload, QoS, retain flag and MQTT properties of a publication.
 
@@ -42,6 +56,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     client can put anything in the reserved attributes.
     """
 
+    about: About | None = None
     payload: bytes = b""
     qos: int = 0
     retain: bool = False
@@ -57,7 +72,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def has_properties(self) -> bool:
         others = (self.is_text, self.expires_s, self.content_type, self.response_topic, self.correlation_data)
-        return bool(self.user_property) or others != (None, None, None, None, None)
+        return bool(self.user_property or self.about) or others != (None, None, None, None, None)
 
 
 _decode_properties = msgspec.json.Decoder(Content).decode
@@ -111,6 +126,15 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
         return msgspec.structs.replace(content, payload=payload, qos=min(qos, 2), retain=bool(marks & _RETAINED))
     except (ValueError, IndexError, TypeError, RecursionError):
         return None
+
+
+def about_of(attributes: Mapping[str, Any]) -> About | None:
+    """Return the mark in the content of a publication or of a row of the matched output."""
+    text = attributes.get(CONTENT)
+    if type(text) is not str or not text.startswith(ABOUT_HEADS, 1):
+        return None
+    content = take_content({**attributes, CONTENT: f"0{text[1:]}"})
+    return content.about if content else None
 
 
 def payload_fields(payload: bytes | None) -> dict[str, str]:

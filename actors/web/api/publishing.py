@@ -114,6 +114,7 @@ class Publishing:
         if not is_topic(topic) or is_reserved(topic):
             raise HttpError(400, "topic", f"{topic[:100]!r} is reserved, or has a wildcard or a control character")
         reader, warning = self._reader(preset), ""
+        content = msgspec.structs.replace(content, about=reader.meaning(topic).about(content.payload))
         readings: list[dict[str, Any]] = []
 
         async def publish(client: Client) -> dict[int, str]:

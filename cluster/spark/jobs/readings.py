@@ -15,7 +15,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from cluster.helpers.timestamps import EARLIEST
-from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TEXT_TIME, TIME_OFFSET
+from cluster.reading_time import ARCHIVE_S, COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TEXT_TIME, TIME_OFFSET
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import any_of, number, text
@@ -24,12 +24,12 @@ from cluster.wire.origin import ORIGIN_CLUSTER
 
 COLUMNS = ("slot", "offset", "time_accepted", "numbers", "integers", "strings")
 
-YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
+YEAR_9999_US = 253_402_300_799_000_000
 
 TIMES = "times"
 """The name of the Spark streaming metric that counts publications with unusable timestamps."""
 MAPS = ("numbers", "integers", "strings")
-_RFC_3339 = r"\A[12]\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-](0\d|1[0-7]):[0-5]\d)?\z"
+_RFC_3339 = r"\A(19[89]|2\d\d)\d-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-](0\d|1[0-7]):[0-5]\d)?\z"
 REWRITES = (
     (r"^(\d{4})[-/.]?(\d\d?)[-/.]?(\d\d?)(?:\D(\d\d?):?(\d\d)?:?(\d\d)?[.,]?(\d*))?", "$1-$2-$3T:$4:$5:$6.0$7"),
     (r":(?=[:.])", ":00"),
@@ -78,7 +78,8 @@ def own_time(columns: ReadingColumns) -> Column:
     integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
     micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, counted)), F.when(counted.isNull(), parsed))
     usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
-    return F.coalesce(usual, F.timestamp_micros(F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros)))
+    is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US) | micros.between(*(one * 10**6 for one in ARCHIVE_S))
+    return F.coalesce(usual, F.timestamp_micros(F.when(is_valid, micros)))
 
 
 def usual_time(count: Column, written: Column) -> Column:
@@ -118,7 +119,7 @@ def _is_ahead(time: Column, columns: ReadingColumns) -> Column:
     return time > F.col("time_accepted") + F.make_dt_interval(secs=F.lit(columns.ahead_s))
 
 
-def _has(name: str) -> Column:
+def _has(name: str | Column) -> Column:
     return any_of([F.col(each)[name].isNotNull() for each in MAPS])
 
 
@@ -174,7 +175,7 @@ def quantities(columns: ReadingColumns, maps: Sequence[str] = ("numbers", "integ
     """Return the names of a publication's readings: the one that it names, or else its attributes in these maps."""
     named = F.col("strings")[columns.quantity]
     found = F.array_except(F.concat(*map(F.map_keys, maps)), F.array(*map(F.lit, columns.not_measured)))
-    return F.when(named.isNotNull(), F.array(named)).otherwise(found)
+    return F.when(_has(named), F.array(named)).otherwise(found)
 
 
 def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[str, Column]) -> DataFrame:

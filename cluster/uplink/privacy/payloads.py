@@ -15,7 +15,7 @@ import msgspec
 from cluster.payloads.influx import looks_like_lines
 from cluster.payloads.text import number_of, short_text
 from cluster.payloads.ultralight import looks_like_measures
-from cluster.wire.content import Content
+from cluster.wire.content import About, Content
 
 MASK = "_"
 """Replaces a topic level that contains a private value."""
@@ -39,8 +39,12 @@ def checked_content(
     Returns:
         None if the payload gave no attributes, so that no rule has seen it.
     """
-    payload = content.payload
-    checked = Content(payload=payload, qos=content.qos, retain=content.retain, expires_s=content.expires_s)
+    payload, about = content.payload, content.about
+    if about is not None:  # its names are levels of the topic, which may have been masked
+        about = About(
+            about.kind, {name: one for name, one in about.names.items() if f"/{one}/" in f"/{after['topic']}/"}
+        )
+    checked = Content(about=about, payload=payload, qos=content.qos, retain=content.retain, expires_s=content.expires_s)
     try:
         document = _parse(payload.decode())
     except (ValueError, RecursionError):

@@ -1,0 +1,44 @@
+"""Decides whether a message is a reading, and which device it belongs to. `spark/devices.py` is the Spark version.
+
+The first broker recognises wills and a preset's side topics, and marks them in their content (`wire/content.py`). An
+attribute would be simpler, but would change what subscribers and sinks receive. Ordinary readings have no mark.
+
+The functions take a publication or a row of the matched output from which the content has not been removed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from cluster.wire.content import about_of
+
+READING: Final = "reading"
+FALLBACKS: Final = ("device", "topic")
+SPARKPLUG_TYPE: Final = r"spBv1\.0/([^/]*/)[ND](?:BIRTH|DEATH|DATA|CMD)/"
+"""Replacing this by its group leaves GROUP/NODE/DEVICE of a topic. Sparkplug's `device` is unique only in its node."""
+
+
+def message_kind(attributes: Mapping[str, Any]) -> str:
+    """Return READING, `will`, `online`, `offline`, or another kind from `payloads/presets.py`."""
+    return about.kind if (about := about_of(attributes)) else READING
+
+
+def device_name(attributes: Mapping[str, Any], keys: Sequence[str], *, fallback: bool = True) -> str | None:
+    """Return the values of `keys`, joined like a rule's key. With `fallback`, FALLBACKS replace a missing last one."""
+    names = about.names if (about := about_of(attributes)) else {}
+    *parts, last, device, topic = (station_name(attributes.get(one)) or names.get(one) for one in (*keys, *FALLBACKS))
+    if fallback and not last:
+        path, is_sparkplug = re.subn(SPARKPLUG_TYPE, r"\1", topic or "")
+        last = path if is_sparkplug else device or topic
+    return ", ".join(filter(None, (*parts, last))) or None
+
+
+def station_name(value: object) -> str | None:
+    """Convert a station attribute to a name. Both 28 and 28.0 become "28"."""
+    if value is None or isinstance(value, bool):
+        return None
+    if isinstance(value, float) and value.is_integer() and abs(value) < 2**53:
+        return str(int(value))
+    return str(value)
