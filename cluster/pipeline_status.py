@@ -8,7 +8,7 @@ import msgspec
 
 
 class TableStatus(msgspec.Struct, kw_only=True):
-    """The state of one table and of the tables derived from it. The counts are totals since the table was created."""
+    """The state of one table and of the tables derived from it."""
 
     name: str
     rows: int = 0
@@ -28,6 +28,8 @@ class TableStatus(msgspec.Struct, kw_only=True):
     """The time until retention deletes the oldest unread row. None if nothing is unread, or nothing expires."""
     aggregates_lag_s: float = 0.0
     """How long ago the oldest commit was made that the aggregates do not include yet. 0 if they are up to date."""
+    task: Literal["", "erasing", "rebuilding"] = ""
+    """The work that the table has to finish before it loads more rows."""
     error: str = ""
     """Why the last round failed for this table, or "" if it succeeded."""
 
@@ -59,5 +61,7 @@ class PipelineReport(msgspec.Struct, kw_only=True):
     """For each table whose last round has failed, how long its rounds have been failing."""
     tables: list[TableStatus] = []
     exports: list[ExportStatus] = []
+    round_at_s: float = 0.0
+    """When the round began whose results `tables` has, in Unix seconds."""
     time_s: float = 0.0
     """When the report was made, in Unix seconds by the pipeline's clock."""

@@ -17,6 +17,7 @@ Period = Literal["1h", "1d"]
 ColumnType = Literal["double", "long", "string", "boolean"]
 Attribute = Annotated[str, Meta(min_length=1)]
 DeviceKey = Attribute | Annotated[tuple[Attribute, ...], Meta(min_length=1, max_length=16)]
+Retention = Annotated[float, Meta(ge=3600, le=10**10)]
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,39}")
 _SPARK = re.compile(r"local(\[(\*|[1-9]\d*)\])?|(spark|sc)://\S+")
@@ -41,6 +42,11 @@ class TableSettings(Settings, frozen=True):
     stamps: Whether a timestamp marks the `end` or the `start` of a measurement. With `end`, a reading of exactly 10:00
     counts in the hour from 09:00.
     publish: true also publishes each new or corrected aggregate to the broker.
+    rows_retention_s: Rows and rejected rows whose `time` is older are deleted, a day at a time. Their aggregates stay.
+    null keeps them.
+    aggregates_retention_s: Older aggregates are deleted, also from PostgreSQL. null keeps them.
+    versions_retention_s: How long old versions and their files stay readable. null leaves that to the Delta table's
+    properties, which are one hour in a new table.
     """
 
     filter: str = "*"
@@ -52,6 +58,9 @@ class TableSettings(Settings, frozen=True):
     timezone: str = "UTC"
     stamps: Literal["end", "start"] = "end"
     publish: bool = False
+    rows_retention_s: Retention | None = None
+    aggregates_retention_s: Retention | None = None
+    versions_retention_s: Retention | None = None
     messages: Literal["readings", "all"] | None = None
     fallback: bool | None = None
 

@@ -1,8 +1,9 @@
 """Commits files and the pipeline's state to a Delta table, with the deltalake package and without Spark's connector.
 
 A commit succeeds only as the direct successor of the version on which it was planned, so that of two writers one
-fails. The state is stored in the commit's `commitInfo`. Checkpoints omit that, and other programs may commit too, so a
-`txn` action names the version that has the state, and only this module deletes old commits.
+fails. The state is stored in the commit's `commitInfo`, and a `txn` action names that version. Checkpoints keep only
+`txn` actions, so a second one names a copy of the state, in a folder that VACUUM skips. A table property would not do:
+RESTORE reverts it, and each change of it aborts the transactions of other programs.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import os
 import re
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 from urllib.parse import unquote
 
@@ -23,35 +24,41 @@ import pyarrow.parquet as pq
 from deltalake import CommitProperties, DeltaTable, Schema, Transaction
 from deltalake.exceptions import DeltaError
 from deltalake.transaction import AddAction, RemoveAction, create_table_with_add_actions
+from msgspec.structs import replace
 from pyspark.sql import DataFrame
-from pyspark.sql.types import StructType
+from pyspark.sql.types import StructField, StructType
 
 from cluster.errors import SparkError, newer_format
 from cluster.helpers.files import sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.reading_time import YEAR_1_S
-from cluster.spark.pipeline.columns import BATCH, START, TEXT_MAP, TIME, VERSION, Columns
+from cluster.spark.pipeline.columns import BATCH, FIXED, START, TEXT_MAP, TIME, VERSION, Columns
+from cluster.spark.pipeline.features import unwritable_features
 from cluster.spark.pipeline.files import DataFile
-from cluster.spark.pipeline.state import FORMAT, State
+from cluster.spark.pipeline.state import FORMAT, State, upgraded
 from cluster.spark.storage import PART_NAME, SparkStorage, delta_location
 
 APPLICATION = "kittiwake"
+COPIES = "_kittiwake"
+"""The folder with the copies of a table's state, and the ID of the `txn` action that names the current one."""
 KEPT_HOURS = 1
-"""How long replaced files and old versions stay readable. A table gets a version every few seconds."""
+"""How long replaced files and old versions stay readable by default. A table gets a version every few seconds."""
+RETENTIONS = ("delta.deletedFileRetentionDuration", "delta.logRetentionDuration")
 PROPERTIES = {
     "delta.checkpointInterval": "20",
     "delta.enableExpiredLogCleanup": "false",
-    "delta.logRetentionDuration": f"interval {KEPT_HOURS} hours",
-    "delta.deletedFileRetentionDuration": f"interval {KEPT_HOURS} hours",
+    **dict.fromkeys(RETENTIONS, f"interval {KEPT_HOURS} hours"),
 }
 ROW_GROUP_BYTES = 4 * 2**20
 """Readers skip whole row groups, so this is about what a query for one key and hour reads of a file."""
 
 _ANY = (-(2**63), 2**63 - 1)
+_RANDOM_BITS = 28
+"""The name of a copy has the version and these bits, so that the loser of a race does not replace the winner's."""
 _FOLDER = "data-"
 _OWN_FILE = re.compile(rf"{_FOLDER}[0-9a-f]{{16}}/(_temporary/.+|\.?{PART_NAME}(\.crc)?)")
-_COMMIT_DRAFT = re.compile(r"_delta_log/(0+\.json#\d+|_commit_.+\.tmp.*)")
+_COMMIT_DRAFT = re.compile(rf"_delta_log/(0+\.json#\d+|_commit_.+\.tmp.*)|{COPIES}/\d+")
 _WRITING: dict[str, Any] = {
     "compression": "zstd",
     "parquet.block.size": ROW_GROUP_BYTES,
@@ -61,6 +68,9 @@ _WRITING: dict[str, Any] = {
 
 class ConflictError(SparkError):
     """Another writer has committed to the table first."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"another process has written to table {name} at the same time")
 
 
 class Table:
@@ -73,6 +83,20 @@ class Table:
         self.columns: Columns = {}
         self._state: State | None = None
         self._delta: DeltaTable | None = None
+        self._own_version = -1
+        self._fields: dict[str, dict[str, Any]] = {}
+        self._files: list[DataFile] | None = None
+        self._unsupported: list[str] = []
+
+    @property
+    def delta(self) -> DeltaTable:
+        assert self._delta is not None
+        return self._delta
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether another program has made the latest commit."""
+        return self._own_version < self.version
 
     @property
     def state(self) -> State:
@@ -85,7 +109,7 @@ class Table:
 
     def refresh(self, version: int | None = None) -> bool:
         """Load the latest or the given version, and return whether the table exists."""
-        if self.exists and version is None and self._has(self.version) and not self._has(self.version + 1):
+        if self.exists and version is None and self.is_latest():
             return True
         self.close()
         uri, options = delta_location(self.lake, self.name)
@@ -97,33 +121,62 @@ class Table:
         saved = delta.transaction_version(APPLICATION)
         if saved is None:
             raise SparkError(f"{uri} is another program's Delta table; move it, or give this table another name")
-        actions = map(msgspec.json.decode, self.lake.read(self._commit_path(saved)).splitlines())
-        state = msgspec.json.decode(next(one["commitInfo"][APPLICATION] for one in actions if "commitInfo" in one))
+        state = self._read_state(saved, delta.transaction_version(COPIES))
         if state["format"] > FORMAT:
             raise SparkError(f"{uri}: {newer_format(state['format'], FORMAT)}")
-        self._loaded(delta, msgspec.convert(state, State, str_keys=True))
+        self._delta, self._unsupported = delta, unwritable_features(delta)
+        self._read_schema()
+        self._state = upgraded(msgspec.convert(state, State, str_keys=True))
+        self.version, self._own_version = delta.version(), saved
         return True
+
+    def is_latest(self) -> bool:
+        return not self._has(self.version + 1) and self._has(self.version)  # log cleanup may have deleted both
 
     def close(self) -> None:
         """Discard the loaded version, so that the next `refresh` reads the table from its storage."""
         self._delta, self._state, self.version, self.columns = None, None, -1, {}
+        self._files, self._unsupported = None, []
+
+    def check(self, *, deletes: bool = False) -> None:
+        """Raise SparkError if the table has a feature that the pipeline cannot honour."""
+        if self._unsupported:
+            reason = f"uses {', '.join(self._unsupported)}, which the pipeline does not support"
+            raise SparkError(f"table {self.name} {reason}; it continues when you have removed that")
+        if deletes and self.delta.metadata().configuration.get("delta.appendOnly", "").lower() == "true":
+            raise SparkError(f"table {self.name} has delta.appendOnly, so no rows can be replaced or deleted; unset it")
 
     def files(self) -> list[DataFile]:
-        assert self._delta is not None
-        actions = pa.table(self._delta.get_add_actions(flatten=True))
+        self.check()
+        if self._files is None:
+            listed = _listed(self.delta, self.columns)
+            # Without statistics, a file would seem to have new rows in every round.
+            known = (_ANY[0], self.state.batch if BATCH in self.columns else self.version)
+            listed = [replace(one, serials=known) if one.serials == _ANY else one for one in listed]
+            self._files = [one if one.rows else replace(one, rows=self._footer(one).num_rows) for one in listed]
+        return list(self._files)
 
-        def ranges(column: str) -> list[tuple[int, int]]:
-            if f"min.{column}" not in actions.column_names:
-                return [_ANY] * len(actions)
-            lows, highs = (actions[f"{end}.{column}"].cast(pa.int64()) for end in ("min", "max"))
-            return list(zip(lows.fill_null(_ANY[0]).to_pylist(), highs.fill_null(_ANY[1]).to_pylist(), strict=True))
+    def changed_ranges(self) -> list[tuple[int, int]]:
+        """Return the ranges of time in which other programs may have changed rows since the pipeline's last commit."""
+        actions = (one for version in range(self._own_version, self.version) for one in self._actions(version + 1))
+        try:
+            if not any(one[kind]["dataChange"] for one in actions for kind in ("add", "remove") if one.get(kind)):
+                return []
+            uri, options = delta_location(self.lake, self.name)
+            before = _listed(DeltaTable(uri, version=self._own_version, storage_options=options), self.columns)
+        except (FileNotFoundError, DeltaError):  # the log has been cleaned up
+            return [_ANY]
+        old, new = ({(one.path, one.times_us) for one in files} for files in (before, self.files()))
+        # Other programs round the maximum down to milliseconds.
+        return sorted({(low, min(high + 999, _ANY[1])) for _, (low, high) in old ^ new})
 
-        paths = map(unquote, actions["path"].to_pylist())
-        numbers = (actions[one].fill_null(0).to_pylist() for one in ("size_bytes", "num_records", "modification_time"))
-        return list(map(DataFile, paths, *numbers, *map(ranges, _ranged(self.columns))))
+    def columns_in(self, files: Sequence[DataFile]) -> Columns:
+        """Return the built-in columns and those that one of the files has."""
+        names = {name.lower() for one in files for name in self._footer(one).schema.to_arrow_schema().names}
+        return {name: kind for name, kind in self.columns.items() if name.lower() in names or name in FIXED}
 
     def read(self, storage: SparkStorage, files: Sequence[DataFile], columns: Columns | None = None) -> DataFrame:
-        schema = StructType.fromJson(_schema(columns or self.columns))
+        schema = StructType.fromJson(self._schema(columns or self.columns))
         return storage.read([f"{self.name}/{one.path}" for one in files], schema)
 
     def write(
@@ -132,27 +185,28 @@ class Table:
         """Write files into a new folder of the table, without committing them."""
         folder = f"{self.name}/{_FOLDER}{secrets.token_hex(8)}"
         written = storage.write(rows, folder, maxRecordsPerFile=file_rows, **_WRITING)
-        ranged = _ranged(dict(rows.dtypes))
-        return [
-            (
-                DataFile(
-                    path.removeprefix(f"{self.name}/"),
-                    size,
-                    footer.num_rows,
-                    time.time_ns() // 10**6,
-                    *(_range(footer, column) for column in ranged),
-                ),
-                footer,
-            )
-            for path, size, footer in written
-            if footer.num_rows
-        ]
+        files, now_ms = [], time.time_ns() // 10**6
+        for path, size, footer in written:
+            if not footer.num_rows:
+                self.lake.remove(path)
+                continue
+            paths = [footer.schema.column(one).path for one in range(footer.num_columns)]
+            ranges, nulls = zip(*(_range(footer, paths.index(one)) for one in _ranged(paths)), strict=True)
+            inside = path.removeprefix(f"{self.name}/")
+            files.append((DataFile(inside, size, footer.num_rows, now_ms, ranges[0], ranges[1], nulls), footer))
+        return files
 
-    def reset(self, columns: Columns, state: State, pending: Sequence[DataFile] = ()) -> None:
-        """Empty the table and replace its columns, or create it in a folder that has no files but the `pending`."""
-        schema, delta = _delta_schema(columns), self._delta
-        if delta is not None:
-            self._commit(state, lambda how: delta.create_write_transaction([], "overwrite", schema, **how))
+    def reset(
+        self, columns: Columns, state: State, pending: Sequence[DataFile] = (), added: Sequence[DataFile] = ()
+    ) -> None:
+        """Replace all columns and files, or create an empty table in a folder that has no files but the `pending`."""
+        schema = self._delta_schema(columns)
+        if self.exists:
+            self.check(deletes=True)
+            actions = self._additions(added, changes_data=True)
+            self._commit(state, lambda how: self.delta.create_write_transaction(actions, "overwrite", schema, **how))
+            self._files = None
+            self._read_schema()
             return
         uri, options = delta_location(self.lake, self.name)
         if isinstance(self.lake, LocalDisk):
@@ -164,37 +218,47 @@ class Table:
         if others and not self._has(0):  # if another process has just created the table, the commit reports that
             remedy = "move them away, give the table another name, or change pipeline.to"
             raise SparkError(f"{uri} has files, such as {min(others)}, but no Delta table; {remedy}")
-        given: dict[str, Any] = {"name": self.name, "configuration": PROPERTIES, "storage_options": options}
+        given: dict[str, Any] = {"name": self.name, "configuration": _properties(columns), "storage_options": options}
         self._commit(state, lambda how: create_table_with_add_actions(uri, schema, [], **given, **how))
 
-    def add_columns(self, columns: Columns) -> None:
-        delta, new = self._delta, {name: kind for name, kind in columns.items() if name not in self.columns}
-        assert delta is not None
-        if new:
-            self._commit(self.state, lambda how: delta.alter.add_columns(_delta_schema(new).fields, **how))
+    def add_columns(self, columns: Columns, state: State | None = None) -> None:
+        if new := {name: kind for name, kind in columns.items() if name not in self.columns}:
+            fields = self._delta_schema(new).fields
+            self._commit(state or self.state, lambda how: self.delta.alter.add_columns(fields, **how))
+            self._read_schema()
+
+    def configure(self, retention_s: float | None) -> None:
+        """Set the retention of old versions, and add the properties and the copy of the state that are missing."""
+        present = self.delta.metadata().configuration
+        wanted = _properties(self.columns) | present
+        if retention_s is not None:
+            wanted |= dict.fromkeys(RETENTIONS, f"interval {retention_s:.0f} seconds")
+        if changed := dict(wanted.items() - present.items()):
+            self._commit(self.state, lambda how: self.delta.alter.set_table_properties(changed, **how))
+        elif self.delta.transaction_version(COPIES) is None:
+            self.commit(self.state, [])
 
     def commit(
         self, state: State, added: Sequence[DataFile], removed: Sequence[DataFile] = (), *, changes_data: bool = True
     ) -> None:
         """Add and remove files and record the state, atomically. Raises ConflictError."""
-        delta, now_ms = self._delta, time.time_ns() // 10**6
-        assert delta is not None
-        actions: list[AddAction | RemoveAction] = [
-            *(AddAction(one.path, one.size, {}, one.written_ms, changes_data, self._statistics(one)) for one in added),
-            *(RemoveAction(one.path, changes_data, now_ms, one.size, {}) for one in removed),
-        ]
+        self.check(deletes=changes_data and bool(removed))
+        delta, now_ms, gone = self.delta, time.time_ns() // 10**6, {one.path for one in removed}
+        actions = self._additions(added, changes_data=changes_data)
+        actions += [RemoveAction(one.path, changes_data, now_ms, one.size, {}) for one in removed]
         self._commit(state, lambda how: delta.create_write_transaction(actions, "append", delta.schema(), **how))
+        if self._files is not None:
+            self._files = [*(one for one in self._files if one.path not in gone), *added]
 
     def vacuum(self, kept: int | None = None) -> None:
-        """Delete the replaced files, the files of interrupted rounds and the commits that are older than KEPT_HOURS.
+        """Delete the replaced files, the files of interrupted rounds and the commits whose retention has ended.
 
         Args:
             kept: A version that must stay readable, however old it is.
         """
-        assert self._delta is not None
         older = [kept] if kept is not None and kept < self.version and self._has(kept) else None
         # Without `dry_run`, deltalake would add two commits that lack the pipeline's state, so delete the files here.
-        for path in self._delta.vacuum(dry_run=True, full=True, keep_versions=older):
+        for path in self.delta.vacuum(dry_run=True, full=True, keep_versions=older):
             if _OWN_FILE.fullmatch(path):  # deltalake lists every file that the table does not use
                 self.lake.remove(f"{self.name}/{path}")
         if isinstance(self.lake, LocalDisk):
@@ -203,33 +267,72 @@ class Table:
                     if top.stat().st_mtime < time.time() - KEPT_HOURS * 3600:
                         for folder, _, _ in os.walk(top, topdown=False):
                             os.rmdir(folder)
-        if not older and self._delta.transaction_version(APPLICATION) == self.version:
-            self._delta.cleanup_metadata()
+        for copy in self.lake.names(f"{self.name}/{COPIES}"):
+            if copy.isdigit() and int(copy) >> _RANDOM_BITS < self._own_version:
+                self.lake.remove(f"{self.name}/{COPIES}/{copy}")
+        if not older and not self.is_foreign:
+            self.delta.cleanup_metadata()
 
     def _commit(self, state: State, commit: Callable[[dict[str, Any]], None]) -> None:
-        version = self.version + 1
-        note = {APPLICATION: msgspec.json.encode(state).decode()}
-        properties = CommitProperties(note, max_commit_retries=0, app_transactions=[Transaction(APPLICATION, version)])
+        self.check()
+        if self.exists and not self.is_latest():
+            raise ConflictError(self.name)
+        version, encoded = self.version + 1, msgspec.json.encode(state)
+        marks = [Transaction(APPLICATION, version), Transaction(COPIES, self._write_copy(version, encoded))]
+        properties = CommitProperties({APPLICATION: encoded.decode()}, max_commit_retries=0, app_transactions=marks)
         try:
             commit({"commit_properties": properties})
         except DeltaError as error:
             self.close()
             if not self._has(version):
                 raise
-            reason = "another process has written to it at the same time; run only one pipeline for a table"
-            raise ConflictError(f"table {self.name}: {reason} ({str(error).splitlines()[0]})") from error
+            raise ConflictError(self.name) from error
         self._sync(version)
         # The latest version may already be another writer's, on which the caller has not planned its next commit.
-        if self._delta is None:
+        if not self.exists:
             self.refresh(version)
         else:
-            self._delta.load_as_version(version)
-            self._loaded(self._delta, state)
+            self.delta.load_as_version(version)
+            self._state, self.version, self._own_version = state, version, version
 
-    def _loaded(self, delta: DeltaTable, state: State) -> None:
-        fields = msgspec.json.decode(delta.schema().to_json())["fields"]
-        self.columns = {one["name"]: one["type"] if isinstance(one["type"], str) else TEXT_MAP for one in fields}
-        self._delta, self._state, self.version = delta, state, delta.version()
+    def _write_copy(self, version: int, state: bytes) -> int:
+        number = version << _RANDOM_BITS | secrets.randbits(_RANDOM_BITS)
+        if isinstance(self.lake, RemoteDisk):
+            self.lake.upload(f"{self.name}/{COPIES}/{number}", state)
+            return number
+        # `LocalDisk` would create a private folder, which the VACUUM of another account cannot list.
+        folder = self.lake.root / self.name / COPIES
+        if not folder.exists():
+            folder.mkdir(exist_ok=True)
+            sync_folder(folder.parent)
+        with open(folder / str(number), "xb") as file:
+            file.write(state)
+            file.flush()
+            os.fsync(file.fileno())
+        sync_folder(folder)
+        return number
+
+    def _read_state(self, version: int, copy: int | None) -> Any:
+        with contextlib.suppress(FileNotFoundError):
+            notes = (one["commitInfo"][APPLICATION] for one in self._actions(version) if "commitInfo" in one)
+            return msgspec.json.decode(next(notes))
+        if copy is None:  # format 1 has no copy, so the state is lost
+            return {"format": 1, "generation": "", "definition": {}}
+        return msgspec.json.decode(self.lake.read(f"{self.name}/{COPIES}/{copy}"))
+
+    def _actions(self, version: int) -> list[Any]:
+        return msgspec.json.Decoder().decode_lines(self.lake.read(self._commit_path(version)))
+
+    def _read_schema(self) -> None:
+        self._fields = {one["name"]: one for one in msgspec.json.decode(self.delta.schema().to_json())["fields"]}
+        self.columns = {
+            name: one["type"] if isinstance(one["type"], str) else StructField.fromJson(one).dataType.simpleString()
+            for name, one in self._fields.items()
+        }
+
+    def _footer(self, file: DataFile) -> pq.FileMetaData:
+        system = self.lake.system if isinstance(self.lake, RemoteDisk) else None
+        return pq.read_metadata(f"{self.lake.root}/{self.name}/{file.path}", filesystem=system)
 
     def _sync(self, version: int) -> None:
         """Flush a commit and its checkpoint to disk, which the deltalake package does not do."""
@@ -247,6 +350,9 @@ class Table:
     def _commit_path(self, version: int) -> str:
         return f"{self.name}/_delta_log/{version:020}.json"
 
+    def _additions(self, files: Sequence[DataFile], *, changes_data: bool) -> list[AddAction | RemoveAction]:
+        return [AddAction(one.path, one.size, {}, one.written_ms, changes_data, self._statistics(one)) for one in files]
+
     def _statistics(self, file: DataFile) -> str:
         timed, serial = _ranged(self.columns)
         lows: dict[str, object] = {serial: file.serials[0]}
@@ -256,29 +362,48 @@ class Table:
             lows[timed] = f"{np.datetime64(file.times_us[0] // 1000, 'ms')}Z"
             highs[timed] = f"{np.datetime64(-(-file.times_us[1] // 1000), 'ms')}Z"
         statistics = {"numRecords": file.rows, "minValues": lows, "maxValues": highs}
-        return msgspec.json.encode(statistics | {"nullCount": {timed: 0, serial: 0}}).decode()
+        return msgspec.json.encode(statistics | {"nullCount": {timed: file.nulls[0], serial: file.nulls[1]}}).decode()
+
+    def _schema(self, columns: Columns) -> dict[str, Any]:
+        """Return a schema in the JSON form that Spark and Delta Lake share."""
+        text_map = {"type": "map", "keyType": "string", "valueType": "string", "valueContainsNull": True}
+        fields = [
+            self._fields[name]  # another program may have given it a comment or a nested type
+            if self.columns.get(name) == kind
+            else {"name": name, "type": text_map if kind == TEXT_MAP else kind, "nullable": True, "metadata": {}}
+            for name, kind in columns.items()
+        ]
+        return {"type": "struct", "fields": fields}
+
+    def _delta_schema(self, columns: Columns) -> Schema:
+        return Schema.from_json(msgspec.json.encode(self._schema(columns)).decode())
 
 
-def _ranged(columns: Columns) -> tuple[str, str]:
+def _ranged(columns: Collection[str]) -> tuple[str, str]:
     """Return the two columns whose range is recorded for each file."""
     return (TIME, BATCH) if BATCH in columns else (START, VERSION)
 
 
-def _range(footer: pq.FileMetaData, column: str) -> tuple[int, int]:
-    place = [footer.schema.column(one).path for one in range(footer.num_columns)].index(column)
+def _properties(columns: Columns) -> dict[str, str]:
+    return PROPERTIES | {"delta.dataSkippingStatsColumns": ",".join(_ranged(columns))}
+
+
+def _listed(delta: DeltaTable, columns: Columns) -> list[DataFile]:
+    actions = pa.table(delta.get_add_actions(flatten=True))
+
+    def ranges(column: str) -> list[tuple[int, int]]:
+        if f"min.{column}" not in actions.column_names:
+            return [_ANY] * len(actions)
+        lows, highs = (actions[f"{end}.{column}"].cast(pa.int64()) for end in ("min", "max"))
+        return list(zip(lows.fill_null(_ANY[0]).to_pylist(), highs.fill_null(_ANY[1]).to_pylist(), strict=True))
+
+    paths = map(unquote, actions["path"].to_pylist())
+    numbers = (actions[one].fill_null(0).to_pylist() for one in ("size_bytes", "num_records", "modification_time"))
+    return list(map(DataFile, paths, *numbers, *map(ranges, _ranged(columns))))
+
+
+def _range(footer: pq.FileMetaData, place: int) -> tuple[tuple[int, int], int]:
+    """Return the range of a column, and its number of nulls."""
     groups = [footer.row_group(one).column(place).statistics for one in range(footer.num_row_groups)]
-    return min(one.min_raw for one in groups), max(one.max_raw for one in groups)
-
-
-def _schema(columns: Columns) -> dict[str, Any]:
-    """Return a schema in the JSON form that Spark and Delta Lake share."""
-    text_map = {"type": "map", "keyType": "string", "valueType": "string", "valueContainsNull": True}
-    fields = [
-        {"name": name, "type": text_map if kind == TEXT_MAP else kind, "nullable": True, "metadata": {}}
-        for name, kind in columns.items()
-    ]
-    return {"type": "struct", "fields": fields}
-
-
-def _delta_schema(columns: Columns) -> Schema:
-    return Schema.from_json(msgspec.json.encode(_schema(columns)).decode())
+    ends = [end for one in groups if one.has_min_max for end in (one.min_raw, one.max_raw)] or [0]
+    return (min(ends), max(ends)), sum(one.null_count for one in groups)

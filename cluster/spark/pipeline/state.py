@@ -14,12 +14,14 @@ from cluster.output.manifest import Lost
 from cluster.output.reader import SlotRange
 from cluster.spark.pipeline.files import DataFile
 
-FORMAT = 1
+FORMAT = 2
 GAPS_MAX = 20
 NO_ID = ""
 """Stands for the ID of a log that has none yet."""
 
 Offsets = dict[int, int]
+Selection = tuple[str, bool]
+"""A filter, and whether it also takes messages that are no readings."""
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -29,6 +31,15 @@ class Gap(msgspec.Struct, frozen=True):
     first: int
     stop: int
     found_s: float
+
+
+class Erasure(msgspec.Struct, frozen=True):
+    """A device whose readings up to a time of acceptance no table may have."""
+
+    device: str
+    keys: tuple[str, ...]
+    """The attributes that name the device."""
+    until_us: int
 
 
 class State(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,6 +64,16 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     gap_rows: int = 0
     gaps: list[Gap] = []
     """The latest GAPS_MAX gaps."""
+    is_counted: bool = True
+    """False if rows have been changed or deleted since `rows`, `rescued` and `rejected` were counted."""
+    is_released: bool = False
+    """Whether the table was created in format 1, whose defaults it keeps."""
+    selections: list[Selection] = []
+    """Every selection with which the table has read the log since it was built."""
+    rebuild: str = ""
+    """The `row_settings` with which a rebuild has been requested, until it is complete."""
+    erased: dict[str, Erasure] = {}
+    """The erasures that have been applied, by the name of their file."""
 
 
 class LogView(NamedTuple):
@@ -75,6 +96,13 @@ class Batch(NamedTuple):
     @property
     def rows(self) -> int:
         return sum(stop - first for first, stop in self.ranges.values())
+
+
+def upgraded(state: State) -> State:
+    if state.format == FORMAT:
+        return state
+    selections = [(state.definition["filter"], True)] if "filter" in state.definition else []
+    return msgspec.structs.replace(state, format=FORMAT, is_released=True, selections=selections)
 
 
 def definition_of(table: TableSettings) -> dict[str, str]:
