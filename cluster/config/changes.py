@@ -106,7 +106,7 @@ def is_certificate(key: str) -> bool:
 def is_live(key: str) -> bool:
     """Return whether a running cluster can apply a change of this key."""
     section, _, name = key.partition(".")
-    if section in ("conditions", "sinks", "web"):
+    if section in ("conditions", "sinks", "web", "device_key"):
         return key not in _WEB_SOCKET
     return (
         key in (*PAYLOAD_KEYS, PIPELINE_TABLES, POLICY) or name in LIVE_LIMITS.get(section, ()) or is_certificate(key)
