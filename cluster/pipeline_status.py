@@ -18,6 +18,12 @@ class TableStatus(msgspec.Struct, kw_only=True):
     """How long ago the oldest of these rows was accepted. 0 if there is none."""
     rescued: int = 0
     """Values that went to the column `_rescued`."""
+    rescued_values: dict[str, int] = {}
+    """Their number for each of the last 100 attributes that had one. The latest attribute is last."""
+    rescued_attributes: int = 0
+    """How many attributes have entered that list."""
+    not_readings: int = 0
+    """Messages that the filter selected, and that were left out because they are no readings."""
     rejected: int = 0
     """Rows that failed an expectation."""
     gaps: int = 0

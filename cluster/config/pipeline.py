@@ -36,6 +36,8 @@ class TableSettings(Settings, frozen=True):
     time: The attribute with the device's timestamp.
     columns: The types of attributes: `double`, `long`, `string` or `boolean`. Other attributes are added as they
     appear, numbers as `double`.
+    derive: Further columns by name, as Spark SQL expressions over the attributes, such as `{celsius: (temp_f - 32) /
+    1.8}`.
     expect: Filters by name. A row that fails one goes to the table `NAME_rejected`.
     every: The periods of the aggregates, `1h` and `1d`, which go to the tables `NAME_1h` and `NAME_1d`.
     timezone: The IANA time zone that defines the days of `1d`.
@@ -63,6 +65,7 @@ class TableSettings(Settings, frozen=True):
     versions_retention_s: Retention | None = None
     messages: Literal["readings", "all"] | None = None
     fallback: bool | None = None
+    derive: dict[Attribute, str] = {}
 
     @property
     def keys(self) -> tuple[str, ...]:

@@ -36,7 +36,7 @@ _WINDOWS_1252: Final = {
 }
 
 _NUMBER = re.compile(r"[+-]?(?:(\d{1,20})|(?:\d{1,40}\.\d{0,40}|\.\d{1,40}|\d{1,40})(?:[eE][+-]?\d{1,3})?)", re.ASCII)
-_CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)
+CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)
 _WITH_UNIT = re.compile(r"([+-]?[\d.,]{1,40})\s*(?:[^\d\s.,+xX-][^\d\s]{0,9}(?:(?<=m)[23](?:/[a-z]+)?)?)?")
 """Matches a number with an optional unit.
 
@@ -109,7 +109,7 @@ def number_of(text: str) -> int | float | None:
 
 def number_if_obvious(value: Any) -> Any:
     """Convert text that is clearly a number. Identifiers such as `007`, `12e3` or a telephone number stay text."""
-    if type(value) is not str or _CODE.fullmatch(text := value.strip()):
+    if type(value) is not str or CODE.fullmatch(text := value.strip()):
         return value
     return value if (number := number_of(text)) is None else number
 

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import itertools
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from cluster.config.pipeline import TableSettings
+from cluster.devices import FALLBACKS
 from cluster.errors import SparkError
+from cluster.payloads.text import CODE
+from cluster.wire.reserved import CHANGE_ATTRIBUTES
+from cluster.wire.results import HIDDEN
 
 Columns = dict[str, str]
 """The names of Delta Lake's types, by column."""
+Sources = dict[str, str]
+"""The attribute of each column that is not named after it. A derived column has DERIVED and its setting's name."""
+Shape = dict[str, set[str]]
+"""For each attribute of some rows, the log's maps that have it, and NUMERALS if it occurs as numeric text."""
 
 TIME, BATCH, RESCUED = "time", "_batch", "_rescued"
 START, VERSION = "start", "version"
@@ -28,54 +37,108 @@ AGGREGATE: Columns = {
 }
 
 ATTRIBUTES_MAX = 500
-NAME = r"[^\x00-\x20\x7f,;{}()=`]{1,255}"
-"""The names that every reader of Delta Lake accepts. Python and Java read this pattern alike."""
+NUMBERS_MAX = 1000
+"""A table with ATTRIBUTES_MAX columns still adds numeric ones, up to this total."""
+NAME_MAX = 255
+MAPS = {"numbers": "double", "integers": "double", "flags": "boolean", "strings": "string"}
+"""The type of a new column, by the first of these maps that has its attribute, so that "n/a" does not make it text."""
+NUMERALS, DERIVED = "numerals", HIDDEN
+
+# Java and RE2 read these patterns alike.
+_SPACE = r"[ \t-\r]*"
+_EXACT = "|".join(
+    rf"{str(2**53)[:at]}[0-{int(one) - 1}]\d{{{15 - at}}}" for at, one in enumerate(str(2**53)) if int(one)
+)
+DECIMAL = rf"\A{_SPACE}[+-]?((\d{{1,15}}(\.\d*)?|\.\d+)([eE][+-]?\d{{1,3}})?|{_EXACT}){_SPACE}\z"
+"""Numeric text, except integers from 2**53, which a double may not hold."""
+IDENTIFIER = rf"\A{_SPACE}({CODE.pattern}){_SPACE}\z"
+"""Numeric text such as 0042, which is a number only if its attribute is declared as one."""
+
+_ILLEGAL = re.compile(r"[\x00-\x20\x7f,;{}()=`]+")
+"""The characters that some readers of Delta Lake refuse in a column's name."""
+_SUFFIXES = {"double": "number", "long": "number", "boolean": "flag", "string": "text"}
+
+
+class Layout:
+    """The columns of a table, and the attributes that they hold. An attribute has at most one column of each type."""
+
+    def __init__(self, columns: Mapping[str, str], sources: Mapping[str, str]) -> None:
+        self.columns = dict(columns)
+        self.sources = {name: one for name, one in sources.items() if name in columns}
+        self.held: dict[str, dict[str, str]] = {}
+        """The columns of each attribute by their type, the oldest first."""
+        self._taken = set(map(_folded, columns))
+        for name, kind in attributes_of(columns).items():
+            if kind in _SUFFIXES:  # other programs may add columns of any type
+                self.held.setdefault(sources.get(name, name), {})[kind] = name
+
+    def add(self, source: str, kind: str, *, is_suffixed: bool = False) -> None:
+        """Add a column unless it exists, under the first free name such as `temp`, `temp_number`, `temp_number_2`."""
+        if kind in self.held.setdefault(source, {}):
+            return
+        stem = "_".join(filter(None, _ILLEGAL.split(source)))[:NAME_MAX]
+        suffixed = f"{stem[: NAME_MAX - 15]}_{'derived' if source.startswith(DERIVED) else _SUFFIXES[kind]}"
+        names = itertools.chain([stem, suffixed][is_suffixed:], (f"{suffixed}_{one}" for one in itertools.count(2)))
+        name = next(one for one in names if one and _folded(one) not in self._taken)
+        self.columns[name], self.held[source][kind] = kind, name
+        self._taken.add(_folded(name))
+        if name != source:
+            self.sources[name] = source
+
+    def with_found(self, shape: Shape, table: TableSettings) -> Layout:
+        """Give each new attribute a column, and a numeric one to each attribute that has its first number."""
+        found, skipped = Layout(self.columns, self.sources), {table.time, *declared(table)}
+        for name in sorted(shape, key=lambda one: not _is_legal(one)):  # so that `a b` does not take the name of `a_b`
+            if name in skipped or name.startswith(HIDDEN) or name in CHANGE_ATTRIBUTES or len(name) > NAME_MAX:
+                continue
+            kinds = [kind for one, kind in MAPS.items() if one in shape[name]]
+            count = len(found.columns) - len(FIXED)
+            if name not in found.held and count < ATTRIBUTES_MAX:
+                found.add(name, kinds[0])
+            is_numeric = "double" in kinds or (NUMERALS in shape[name] and name not in FALLBACKS)
+            if is_numeric and (count < NUMBERS_MAX or name in FALLBACKS):
+                found.add(name, "double")
+            if name in FALLBACKS and "string" in kinds:
+                found.add(name, "string")
+        return found
 
 
 def attributes_of(columns: Mapping[str, str]) -> Columns:
     return {name: kind for name, kind in columns.items() if name not in FIXED}
 
 
+def declared(table: TableSettings) -> Columns:
+    return {**dict.fromkeys(table.keys, "string"), **table.columns}
+
+
 def with_declared(columns: Columns, table: TableSettings) -> Columns:
-    """Add the key and the declared columns, unless they clash with an existing column.
+    """Add the keys, and the declared attributes whose names are free. The next batch adds the others.
 
     Raises:
-        SparkError: No table can have a column of that name.
+        SparkError: No table can have a key of that name.
     """
-    declared = _declared(table)
-    for name in declared:
-        if not re.fullmatch(NAME, name) or name.lower() in FIXED:
+    for name in table.keys:
+        if not _is_legal(name) or name.lower() in FIXED:
             raise SparkError(
-                f"`{name}` cannot be the key or a column: a name has no spaces and none of ,;{{}}()=`, "
+                f"`{name}` cannot be the key: its name has no spaces and none of ,;{{}}()=`, "
                 f"and is none of {', '.join(FIXED)}"
             )
-    return _extended(columns, declared.items(), len(columns) + len(declared))
+    layout = Layout(columns, {})
+    for name, kind in declared(table).items():
+        layout.add(name, kind)
+    return {name: kind for name, kind in layout.columns.items() if name not in layout.sources}
 
 
-def clashing(columns: Columns, table: TableSettings) -> list[str]:
-    """Return the settings that declare a column differently from how the table has it."""
-    present = with_declared(columns, table)
-    return [f"columns.{name}" for name, kind in _declared(table).items() if present.get(name) != kind]
+def clashing(columns: Columns, table: TableSettings, sources: Sources) -> list[str]:
+    """Return the settings that declare another type than that of the attribute's first column."""
+    firsts = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).held.items()}
+    return [f"columns.{name}" for name, kind in declared(table).items() if firsts.get(name, kind) != kind]
 
 
-def with_found(columns: Columns, found: Iterable[tuple[str, str]], table: TableSettings) -> Columns:
-    """Add the attributes that can be columns. `found` has names and types in the order of their first appearance."""
-    usable = ((name, kind) for name, kind in found if name != table.time and re.fullmatch(NAME, name))
-    return _extended(columns, usable, len(FIXED) + ATTRIBUTES_MAX)
+def _is_legal(name: str) -> bool:
+    return 0 < len(name) <= NAME_MAX and not _ILLEGAL.search(name)
 
 
-def has_space(columns: Columns) -> bool:
-    return len(columns) < len(FIXED) + ATTRIBUTES_MAX
-
-
-def _declared(table: TableSettings) -> Columns:
-    return {table.key: "string", **table.columns}
-
-
-def _extended(columns: Columns, more: Iterable[tuple[str, str]], count_max: int) -> Columns:
-    columns, taken = dict(columns), {name.lower() for name in columns}
-    for name, kind in more:
-        if len(columns) < count_max and name.lower() not in taken:
-            columns[name] = kind
-            taken.add(name.lower())
-    return columns
+def _folded(name: str) -> str:
+    """Return the same for all names that Java or Rust take as equal without case, such as µ and Greek mu."""
+    return name.upper().casefold().replace("\N{COMBINING DOT ABOVE}", "")

@@ -1,33 +1,47 @@
-"""Loads the next batch of the log into a table."""
+"""Loads the next batch of the log into a table, usually with one Spark job.
+
+A query and its files have only the columns of the batch's shape. The driver reads the shape of a small batch itself,
+and assumes that a large one is like the earlier ones. Any other attribute is rescued, and only then does Spark list
+the attributes and write the batch again.
+"""
 
 from __future__ import annotations
 
 import itertools
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 from msgspec.structs import replace
 from pyspark.sql import DataFrame, SparkSession
-from pyspark.sql import functions as F
 
 from cluster.config.pipeline import REJECTED_SUFFIX, TableSettings
+from cluster.language.filter import parse
+from cluster.output import evaluate
 from cluster.output.reader import Log
-from cluster.spark.pipeline import columns, typed
-from cluster.spark.pipeline.columns import RESCUED, Columns
+from cluster.output.subscribed import subscribed_rows
+from cluster.spark.pipeline import tuning
+from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared
 from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.derived import strictly
+from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile
-from cluster.spark.pipeline.state import Batch, next_batch, position
+from cluster.spark.pipeline.state import Batch, State, next_batch, position
 from cluster.spark.pipeline.status import view_of
+from cluster.spark.pipeline.typed import Converter, shape_of
 from cluster.spark.segments import copied, read_ranges, replanning
 from cluster.spark.storage import SparkStorage
+from cluster.wire.results import DERIVED_ATTRIBUTE
 
 TASK_ROWS = 100_000
 """A batch gets one task, and thus one file, for each of this many rows, or fewer."""
 GENERAL_BATCHES = 20
-"""After a batch that `plain_rows` could not load, this many batches do not try it."""
+"""After a large batch that a trial could not load, this many batches have no trial."""
+RESCUED_NAMES = 100
 
 logger = logging.getLogger(__name__)
 
@@ -44,100 +58,161 @@ class BatchLoader:
         self._spark = spark
         self._table = table
         self._begin = begin
+        self._converters: dict[str, Converter] = {}
+        self._shapes: dict[str, Shape] = {}
         self._general_batches: dict[str, int] = {}
 
     def load(self, storage: SparkStorage, log: Log, table: Table, settings: TableSettings, rows_max: int) -> None:
-        self.log = log
-        table.add_columns(columns.with_declared(table.columns, settings))
-        _, offsets = position(table.state, view_of(self.log, table.state))
-        if any(offsets.get(slot, 0) > there.next for slot, there in self.log.slots().items()):
-            self.log.refresh()  # another process may have loaded rows that were committed during this round
+        table.add_columns(with_declared(table.columns, settings))
+        _, offsets = position(table.state, view_of(log, table.state))
+        if any(offsets.get(slot, 0) > there.next for slot, there in log.slots().items()):
+            log.refresh()  # another process may have loaded rows that were committed during this round
         attempts = itertools.count()
 
-        def write() -> tuple[Batch, Columns, list[DataFile]]:
+        def write() -> tuple[Batch, State, Columns, list[DataFile]]:
             # A repeated batch does not grow. It would again end in the newest segments, which compaction deletes first.
             nonlocal rows_max
-            planned = next_batch(table.state, view_of(self.log, table.state), rows_max, time.time())
-            rows_max = planned.rows or rows_max
-            return self._write_batch(storage, table, settings, planned, is_repeated=next(attempts) > 0)
+            batch = next_batch(table.state, view_of(log, table.state), rows_max, time.time())
+            rows_max, is_repeated = batch.rows or rows_max, next(attempts) > 0
+            count, shape = (
+                _survey(log, batch, settings) if 0 < batch.rows <= tuning.INTERPRETED_ROWS else (batch.rows, None)
+            )
+            if not count:
+                return batch, batch.state, table.columns, []
+            self._begin(f"table {table.name}: loading {batch.rows:,} rows")
+            with SparkStorage(self._spark, log.disk) as source, ExitStack() as stack:
+                self._limit_decoded_rows(log, batch)
+                rows = without_erased(read_ranges(source, log, batch.ranges), table.state)
+                if is_repeated:
+                    # Compaction replaces a slot's last segment again and again, and may delete it during the queries.
+                    # They therefore read a copy of the rows, which takes only one short scan of the files.
+                    stack.enter_context(copied(rows))
+                return batch, *self.write(storage, table, settings, rows, table.columns, batch.state, count, shape)
 
-        batch, found, files = replanning(self.log, write)
-        if batch.state == table.state:
+        batch, state, columns, files = replanning(log, write)
+        if state == table.state:
             return
-        table.add_columns(found)
-        if batch.state.positions.keys() - table.state.positions.keys() and table.state.rows:
+        table.add_columns(columns, replace(table.state, sources=state.sources))
+        if state.positions.keys() - table.state.positions.keys() and table.state.rows:
             logger.warning("table %s: the matched output has a new ID; its new rows are appended", table.name)
-        table.commit(batch.state, files)
+        table.commit(state, files)
         for gap in batch.gaps:
             lost = f"offsets {gap.first} to {gap.stop - 1} of slot {gap.slot}"
             logger.warning("table %s: the matched output no longer has the unread %s", table.name, lost)
 
-    def _write_batch(
-        self, storage: SparkStorage, table: Table, settings: TableSettings, batch: Batch, *, is_repeated: bool
-    ) -> tuple[Batch, Columns, list[DataFile]]:
-        """Write a batch's files, and return them with the state and the columns to commit."""
-        if not batch.ranges:
-            return batch, table.columns, []
-        self._begin(f"table {table.name}: loading {batch.rows:,} rows")
-        number = table.state.batch + 1
-        with SparkStorage(self._spark, self.log.disk) as source, ExitStack() as stack:
-            self._limit_decoded_rows(batch)
-            rows = read_ranges(source, self.log, batch.ranges)
-            if is_repeated:
-                # Compaction replaces a slot's last segment again and again, and may delete it during the queries below.
-                # They therefore read a copy of the rows, which takes only one short scan of the files.
-                stack.enter_context(copied(rows))
-            (accepted, failed), tasks = typed.split(rows, settings), batch.rows // TASK_ROWS + 1
-            found, files, rescued = self._write_accepted(storage, table, settings, accepted, number, tasks)
-            count, rejected = sum(one.rows for one in files), []
-            if settings.expect and count < batch.rows:
-                rows = typed.rejected_rows(failed, settings, number).coalesce(tasks)
-                rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, rows)]
-        state = batch.state
+    def write(
+        self,
+        storage: SparkStorage,
+        table: Table,
+        settings: TableSettings,
+        rows: DataFrame,
+        columns: Columns,
+        state: State,
+        count: int,
+        shape: Shape | None = None,
+    ) -> tuple[State, Columns, list[DataFile]]:
+        """Write rows of the log as the batch that follows `state`, and return what to commit.
+
+        Args:
+            count: An upper bound of the number of rows that the table selects.
+            shape: If it is known, a shape that includes that of these rows.
+        """
+        tuning.tune(self._spark, count)
+        number, tasks, rejected = state.batch + 1, count // TASK_ROWS + 1, []
+        with strictly(self._spark, settings):
+            converter = self._converters.get(table.name)
+            if converter is None or converter.table != settings:
+                converter = self._converters[table.name] = Converter(self._spark, settings)
+            accepted, failed, others = converter.split(rows)
+
+            def write(layout: Layout, shape: Shape, is_trial: bool) -> tuple[list[DataFile], Counter[str]]:
+                # Coalescing any earlier would make Spark copy every row's maps.
+                typed = converter.typed_rows(accepted, layout, shape, number, is_trial=is_trial).coalesce(tasks)
+                written = table.write(storage, typed)
+                return [one for one, _ in written], _rescued_in(table, written)
+
+            layout = known = converter.layout(columns, state.sources)
+            is_complete, earlier = shape is not None, self._shapes.setdefault(table.name, {})
+            is_trial = count > tuning.INTERPRETED_ROWS and self._general_batches.get(table.name, 0) < number
+            if not state.rows or not (is_complete or earlier):
+                sample = shape_of(accepted, is_sample=True)
+                layout = known.with_found(sample, settings)
+                _remember(earlier, sample, {settings.time, *layout.held})
+            shape = dict(earlier) if shape is None else shape
+            files, rescued = write(layout, shape, is_trial)
+            # Most rescues need no scan, because nothing that it could find would add a column.
+            possible = {name: shape[name] | {NUMERALS} for name in rescued if name in shape}
+            if rescued and (not is_complete or layout.with_found(possible, settings).columns != known.columns):
+                exact, tried = shape_of(accepted), layout
+                layout = known.with_found(exact, settings)
+                is_new = (
+                    _remember(earlier, exact, {settings.time, *layout.held}) and not is_complete
+                ) or layout.held != tried.held
+                if not is_new:
+                    self._general_batches[table.name] = number + GENERAL_BATCHES
+                if is_new or is_trial:
+                    files, rescued = write(layout, exact, False)
+            if failed is not None and _rows(files) < count:
+                failed = converter.rejected_rows(failed, number).coalesce(tasks)
+                rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, failed)]
+            if others is not None and _rows(files + rejected) < count:
+                state = replace(state, not_readings=state.not_readings + others.coalesce(tasks).count())
         if files or rejected:
-            state = replace(state, batch=number, rows=state.rows + count, rescued=state.rescued + rescued)
-            state = replace(state, rejected=state.rejected + sum(one.rows for one in rejected), rejected_files=rejected)
-        return batch._replace(state=state), found, files
+            state = replace(_with_rescued(state, rescued), batch=number, rows=state.rows + _rows(files))
+            state = replace(state, rejected=state.rejected + _rows(rejected), rejected_files=rejected)
+        return replace(state, sources=layout.sources), layout.columns, files
 
-    def _write_accepted(
-        self, storage: SparkStorage, table: Table, settings: TableSettings, rows: DataFrame, number: int, tasks: int
-    ) -> tuple[Columns, list[DataFile], int]:
-        """Write typed rows, and return their columns, their files and the number of rescued values."""
-
-        def write(convert: Callable[..., DataFrame], found: Columns) -> list[tuple[DataFile, pq.FileMetaData]]:
-            # Coalescing any earlier would make Spark copy every row's maps.
-            return table.write(storage, convert(rows, found, settings, number).coalesce(tasks))
-
-        found = table.columns
-        if not table.state.rows:
-            found = columns.with_found(found, typed.first_attributes(rows), settings)
-        waiting = self._general_batches.pop(table.name, 0)
-        written = write(typed.typed_rows if waiting else typed.plain_rows, found)
-        self._general_batches[table.name] = max(waiting - 1, 0)
-        # An attribute without a column is always rescued, so most batches need no scan for new attributes.
-        if any(_has_rescued(footer) for _, footer in written):
-            tried = found
-            if columns.has_space(table.columns):
-                found = columns.with_found(table.columns, typed.new_attributes(rows, table.columns), settings)
-            if found == tried:
-                self._general_batches[table.name] = GENERAL_BATCHES
-            if found != tried or not waiting:
-                written = write(typed.typed_rows, found)
-        rescued = 0
-        if rescuing := [one for one, footer in written if _has_rescued(footer)]:
-            values = table.read(storage, rescuing, {RESCUED: columns.TEXT_MAP}).select(F.explode(RESCUED))
-            rescued = values.count()
-        return found, [one for one, _ in written], rescued
-
-    def _limit_decoded_rows(self, batch: Batch) -> None:
+    def _limit_decoded_rows(self, log: Log, batch: Batch) -> None:
         """Make Spark decode fewer rows at a time if they are large, because its default can take gigabytes."""
-        steps = [one.step for slot, offsets in batch.ranges.items() for one in self.log.segments(slot, *offsets)]
+        steps = [one.step for slot, offsets in batch.ranges.items() for one in log.segments(slot, *offsets)]
         rows = 4096 * 2**25 // max([2**25, *steps])
         self._spark.conf.set("spark.sql.parquet.columnarReaderBatchSize", str(max(rows, 1)))
 
 
-def _has_rescued(footer: pq.FileMetaData) -> bool:
-    """Return whether a file may have rescued values. Parquet omits the statistics of very long names."""
-    place = next(one for one in range(footer.num_columns) if footer.schema.column(one).max_repetition_level)
-    names = (footer.row_group(one).column(place) for one in range(footer.num_row_groups))
-    return any(one.statistics is None or one.statistics.null_count != one.num_values for one in names)
+def _survey(log: Log, batch: Batch, settings: TableSettings) -> tuple[int, Shape]:
+    """Return the number and the shape of the rows that a table's filter selects, without Spark."""
+    selection, result = parse(settings.selection), parse(f"{DERIVED_ATTRIBUTE} is string").tree
+    count, shape = 0, Shape()
+    for slot, offsets in batch.ranges.items():
+        for part in log.rows(slot, *offsets, ["publisher", *evaluate.COLUMNS]):
+            for rows in part.to_batches():
+                selected = rows.filter(subscribed_rows(selection, rows) & ~evaluate.true_rows(result, rows))
+                count += len(selected)
+                for one in MAPS:
+                    for name in selected[one].keys.unique().to_pylist():
+                        shape.setdefault(name, set()).add(one)
+    return count, shape
+
+
+def _remember(earlier: Shape, shape: Shape, names: set[str]) -> bool:
+    """Add these attributes of a shape to the shape of the earlier batches, and return whether it has grown."""
+    new = {name: maps for name, maps in shape.items() if not maps <= earlier.get(name, set()) and name in names}
+    earlier.update({name: maps | earlier.get(name, set()) for name, maps in new.items()})
+    return bool(new)
+
+
+def _rows(files: list[DataFile]) -> int:
+    return sum(one.rows for one in files)
+
+
+def _with_rescued(state: State, rescued: Counter[str]) -> State:
+    values = dict(state.rescued_values)
+    for name, count in rescued.items():
+        values[name[:NAME_MAX]] = values.pop(name[:NAME_MAX], 0) + count
+    state = replace(state, rescued_attributes=state.rescued_attributes + len(values) - len(state.rescued_values))
+    return replace(
+        state, rescued=state.rescued + rescued.total(), rescued_values=dict([*values.items()][-RESCUED_NAMES:])
+    )
+
+
+def _rescued_in(table: Table, written: list[tuple[DataFile, pq.FileMetaData]]) -> Counter[str]:
+    """Count the rescued values by attribute, in the files that may have some. Very long names have no statistics."""
+    counts = Counter[str]()
+    for file, footer in written:
+        place = next(one for one in range(footer.num_columns) if footer.schema.column(one).max_repetition_level)
+        names = (footer.row_group(one).column(place) for one in range(footer.num_row_groups))
+        if any(one.statistics is None or one.statistics.null_count != one.num_values for one in names):
+            opened = pq.ParquetFile(pa.BufferReader(table.lake.read(f"{table.name}/{file.path}")))
+            for rows in opened.iter_batches(1024, columns=[RESCUED], use_threads=False):
+                counts.update({one["values"]: one["counts"] for one in rows[RESCUED].keys.value_counts().to_pylist()})
+    return counts

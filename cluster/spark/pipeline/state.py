@@ -58,6 +58,12 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """The offsets at which the table started."""
     rows: int = 0
     rescued: int = 0
+    rescued_values: dict[str, int] = {}
+    rescued_attributes: int = 0
+    not_readings: int = 0
+    """These three are as in `TableStatus`."""
+    sources: dict[str, str] = {}
+    """See `columns.Sources`."""
     rejected: int = 0
     rejected_files: list[DataFile] = []
     """The files with the rejected rows of batch `batch`, which the table of rejected rows commits afterwards."""

@@ -1,181 +1,259 @@
 """Converts rows of the log to the rows of a typed table and of its table of rejected rows.
 
-Every value of an accepted row is stored exactly once: in its column if it converts without loss, and else as text in
+Every value of an accepted row is stored: in its attribute's columns if it converts without loss, and else as text in
 the map `_rescued`. The expressions cannot fail on any value, whether or not Spark is in ANSI mode.
+
+Each operation on a Column takes several calls to the JVM. The expressions that depend only on the settings are
+therefore built once, and those that depend on a batch are SQL text.
 """
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Iterable
-from itertools import chain
+import re
+from collections.abc import Collection, Sequence
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
 
 from cluster.config.pipeline import TableSettings
+from cluster.devices import FALLBACKS
 from cluster.language import tree
 from cluster.language.text import tree_of_text
 from cluster.readings.reading import ReadingColumns
-from cluster.spark.attributes import flag, joined, number, text
+from cluster.spark.attributes import number, text
+from cluster.spark.devices import is_reading, name_part
 from cluster.spark.filters import filter_column, is_result, truth
 from cluster.spark.jobs.readings import event_time, own_time, usual_time
-from cluster.spark.pipeline.columns import ATTRIBUTES_MAX, BATCH, NAME, RESCUED, TIME, Columns, attributes_of
+from cluster.spark.pipeline.columns import (
+    BATCH,
+    DECIMAL,
+    DERIVED,
+    IDENTIFIER,
+    MAPS,
+    NUMERALS,
+    RESCUED,
+    TIME,
+    Columns,
+    Layout,
+    Shape,
+    Sources,
+    declared,
+)
+from cluster.spark.pipeline.derived import FAILED, FAILED_PREFIX, derived_type, guarded, identifier, inputs_of
 from cluster.wire.content import CONTENT
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
 
-SAMPLE_ROWS = 100
-_TYPES = {"numbers": "double", "integers": "double", "flags": "boolean", "strings": "string"}
-"""The type of a new column, by the first of these maps that has its attribute, so that "n/a" does not make it text."""
-_DECIMAL = r"\A\s*[+-]?(\d{1,15}(\.\d*)?|\.\d+)([eE][+-]?\d{1,2})?\s*\z"
-"""Numeric text. More digits could be an integer that a double cannot hold."""
+SAMPLE_VALUES = 1000
+SHAPE_MAX = 100_000
+"""The driver collects this many names of a batch. The values of any others are rescued."""
+ORIGIN = {"_publisher": "publisher", "_accepted": "time_accepted", "_slot": "slot", "_offset": "offset"}
 _INTEGER = r"\A\s*[+-]?\d{1,19}\s*\z"
 _EXPECTATION = "expectation"
 
 
 def reading_columns(table: TableSettings) -> ReadingColumns:
-    return ReadingColumns(station=table.key, time=table.time, timezone=table.timezone, stamps=table.stamps)
+    return ReadingColumns(station=table.keys[-1], time=table.time, timezone=table.timezone, stamps=table.stamps)
 
 
 def quoted(name: str) -> Column:
     """Return the column with a name that may contain dots."""
-    return F.col(f"`{name}`")
+    return F.col(identifier(name))
 
 
-def split(log: DataFrame, table: TableSettings) -> tuple[DataFrame, DataFrame]:
-    """Return the readings that a table selects: those that it accepts, and those for which an expectation is false."""
-    rows = log.where(filter_column(table.selection, log) & ~is_result())
-    expected = {name: tree_of_text(one) for name, one in table.expect.items()}
-    if not expected:
-        return rows, rows.limit(0)
-    # Numeric text becomes a number in the table, so it must not escape an expectation.
-    names = sorted({name for one in expected.values() for name in tree.attributes_of(one)})
-    patterns = {name: _INTEGER if table.columns.get(name) == "long" else _DECIMAL for name in names}
-    numeric = [name for name in names if table.columns.get(name) != "string"]
-    pairs = [part for name in numeric for part in (F.lit(name), _parsed(name, patterns[name]))]
-    parsed = [F.map_filter(F.create_map(*pairs), lambda _, value: value.isNotNull())] if pairs else []
-    tested = rows.withColumns({"stored": F.col("numbers"), "numbers": F.map_concat("numbers", *parsed)})
-    failed = F.coalesce(*(F.when(~truth(one, tested), F.lit(name)) for name, one in expected.items()))
-    rows = tested.withColumns({_EXPECTATION: failed, "numbers": F.col("stored")})
-    return rows.where(F.col(_EXPECTATION).isNull()), rows.where(F.col(_EXPECTATION).isNotNull())
+def literal(value: str) -> str:
+    """Return text as SQL. Spark would replace `${name}` even inside quotes."""
+    return "'" + re.sub(r"[\x00-\x1f'\\$]", lambda one: rf"\u{ord(one[0]):04x}", value) + "'"
 
 
-def new_attributes(rows: DataFrame, columns: Columns) -> list[tuple[str, str]]:
-    """Return the names and types of attributes that could become columns, in the order of their first appearance."""
-    # Rows share few sets of names, so grouping them first is much cheaper than exploding every row.
-    shapes = rows.groupBy(*(F.map_keys(one).alias(one) for one in _TYPES)).agg(F.min("time_accepted").alias("first"))
-    lists = shapes.select("first", F.posexplode(F.array(*_TYPES)).alias("map", "names"))
-    name = F.col("name")
-    is_new = name.rlike(rf"\A{NAME}\z") & ~F.lower(name).isin([one.lower() for one in columns]) & ~_is_internal(name)
-    names = lists.select("first", "map", F.explode("names").alias("name")).where(is_new)
-    firsts = names.groupBy(name).agg(F.min("first").alias("first"), F.min("map").alias("map"))
-    found = firsts.orderBy("first", name).limit(10 * ATTRIBUTES_MAX).select(name, "map").collect()
-    return [(one, list(_TYPES.values())[place]) for one, place in found]
+class Converter:
+    """Builds the queries of a table. Create and use it within `derived.strictly`."""
+
+    def __init__(self, spark: SparkSession, table: TableSettings) -> None:
+        self.table, self._declared, reading = table, declared(table), reading_columns(table)
+        self._derived = {name: derived_type(spark, table, name) for name in table.derive}
+        self._tests: tuple[Column, Column | None] | None = None
+        self._is_reading = is_reading()
+        self._own = own_time(reading)
+        labels = [name for name, kind in self._declared.items() if kind == "string"]
+        self._labels = {name: f"label{place}" for place, name in enumerate(labels)}
+        texts = {at: name_part(name) if name in table.keys else text(F.lit(name)) for name, at in self._labels.items()}
+
+        def prepared(own: Column) -> dict[str, Column]:
+            time = event_time(reading, own)
+            return {TIME: time, "is_timed": own == time, **texts}
+
+        self._untimed, self._timed = prepared(F.lit(None).cast("timestamp")), prepared(F.col("own"))
+        self._usual = prepared(usual_time(number(F.lit(table.time)), F.col("strings")[table.time]))
+
+    def layout(self, columns: Columns, sources: Sources) -> Layout:
+        """Return a table's layout with the declared and the derived columns."""
+        layout = Layout(columns, sources)
+        for name, kind in self._declared.items():
+            layout.add(name, kind)
+        for name, kind in self._derived.items():
+            layout.add(DERIVED + name, kind, is_suffixed=name in inputs_of(self.table.derive[name], self.table))
+        return layout
+
+    def split(self, log: DataFrame) -> tuple[DataFrame, DataFrame | None, DataFrame | None]:
+        """Return the selected rows: the accepted ones, those that fail an expectation, and those that are no readings."""
+        expected = {name: tree_of_text(one) for name, one in self.table.expect.items()}
+        # Numeric text becomes a number in the table, so it must not escape an expectation.
+        names = sorted({name for one in expected.values() for name in tree.attributes_of(one)})
+        patterns = {name: _INTEGER if self.table.columns.get(name) == "long" else DECIMAL for name in names}
+        numeric = {literal(name): literal(patterns[name]) for name in names if self.table.columns.get(name) != "string"}
+        pairs = ", ".join(
+            f"{one}, IF(strings[{one}] RLIKE {at}, double(strings[{one}]), NULL)" for one, at in numeric.items()
+        )
+        parsed = F.expr(f"map_concat(numbers, map_filter(map({pairs}), (name, one) -> isnotnull(one)))")
+        tested = {"stored": F.col("numbers"), "numbers": parsed}
+        nodes = (node for one in self.table.filters.values() for node, _ in tree.walk(tree_of_text(one)))
+        if self._tests is None or any(isinstance(one, tree.GeoPredicate) for one in nodes):  # that depends on the rows
+            failures = [F.when(~truth(one, log.withColumns(tested)), F.lit(name)) for name, one in expected.items()]
+            self._tests = (
+                filter_column(self.table.selection, log) & ~is_result(),
+                F.coalesce(*failures) if failures else None,
+            )
+        rows, failed, others = log.where(self._tests[0]), self._tests[1], None
+        if self.table.messages != "all":
+            rows, others = rows.where(self._is_reading), rows.where(~self._is_reading)
+        if failed is None:
+            return rows, None, others
+        rows = rows.withColumns(tested).withColumns({_EXPECTATION: failed, "numbers": F.col("stored")})
+        return rows.where(f"isnull({_EXPECTATION})"), rows.where(f"isnotnull({_EXPECTATION})"), others
+
+    def typed_rows(self, rows: DataFrame, layout: Layout, shape: Shape, batch: int, *, is_trial: bool) -> DataFrame:
+        """Return accepted rows with the columns that `shape` needs. A value outside the shape is rescued.
+
+        Args:
+            is_trial: Only mark `_rescued` in the rows that have a value to rescue or an unusual time. The result must
+                be discarded if there is one. Spark can compile this query into one loop, but not the complete one.
+        """
+        values, stored = _origin(batch), {CONTENT: [f"isnotnull(strings[{literal(CONTENT)}])"]}
+        if self.table.time in shape:
+            rows = (
+                rows.withColumns(self._usual)
+                if is_trial
+                else rows.withColumn("own", self._own).withColumns(self._timed)
+            )
+            stored[self.table.time] = ["is_timed"]
+        else:
+            rows = rows.withColumns(self._untimed)
+        for name in dict.fromkeys((*self.table.keys, *shape)):
+            held, maps = layout.held.get(name, {}), shape.get(name, ())
+            for kind in [self._declared[name]] if name in self._declared else held:
+                values[held[kind]] = value = self._value(name, kind, maps)
+                if name in self._labels:  # a key may also come from a side topic
+                    value = _first(
+                        [f"string({one}[{literal(name)}])" for one in MAPS if one in maps and one != "flags"]
+                    )
+                elif kind == "string" and "double" not in held and name not in FALLBACKS:
+                    # The first numeric text is rescued, so that it gets a numeric column too.
+                    values[held[kind]] = value = f"IF({_is_numeral(value)}, NULL, {value})"
+                stored.setdefault(name, []).append(f"isnotnull({value})")
+        if is_trial and self.table.time in shape:  # a declared column must not hide a time that was not parsed
+            stored[self.table.time] = [" AND ".join(stored[self.table.time])]
+        values[RESCUED] = _rescued({name: " OR ".join(tests) for name, tests in stored.items()}, is_trial)
+        if self._derived:
+            rows, values = self._with_derived(rows, values, layout)
+        return rows.selectExpr(*(f"{values[name]} AS {identifier(name)}" for name in layout.columns if name in values))
+
+    def rejected_rows(self, rows: DataFrame, batch: int) -> DataFrame:
+        """Return rejected rows with their attributes as a JSON object."""
+        maps = [f"map_filter({one}, (name, one) -> {_IS_VISIBLE})" for one in MAPS]
+        maps.append("map_from_arrays(nulls, transform(nulls, name -> string(NULL)))")
+        members = ", ".join(f"regexp_extract(to_json({one}), '(?s)[{{](.*)[}}]', 1)" for one in maps)
+        attributes = f"'{{' || array_join(array_remove(array({members}), ''), ',') || '}}' AS attributes"
+        timed = rows.withColumn("own", self._own).withColumns(self._timed)
+        return timed.selectExpr(*(f"{one} AS {name}" for name, one in _origin(batch).items()), _EXPECTATION, attributes)
+
+    def _value(self, name: str, kind: str, maps: Collection[str]) -> str:
+        """Return an attribute with that type, null where `maps` lack it or it does not convert without loss."""
+        real, integer, flag, written = (f"{one}[{literal(name)}]" for one in MAPS)
+        if kind == "double":
+            ways = {"numbers": _below(real), "integers": _below(f"double({integer})", 2**53)}
+            if name in self._declared:
+                ways["strings"] = f"IF({written} RLIKE {literal(DECIMAL)}, {_below(f'double({written})')}, NULL)"
+            elif name not in FALLBACKS:  # a device's name keeps its spelling
+                ways["strings"] = f"IF({_is_numeral(written)}, {_below(f'double({written})')}, NULL)"
+        elif kind == "long":
+            ways = {
+                "numbers": f"IF({real} = rint({real}), bigint({_below(real, 2**63)}), NULL)",
+                "integers": f"try_cast({integer} AS long)",
+                "strings": f"IF({written} RLIKE {literal(_INTEGER)}, try_cast({written} AS long), NULL)",
+            }
+        else:
+            ways = {"flags": flag} if kind == "boolean" else {"strings": written}
+        return self._labels.get(name) or _first([one for at, one in ways.items() if at in maps], kind)
+
+    def _with_derived(
+        self, rows: DataFrame, values: dict[str, str], layout: Layout
+    ) -> tuple[DataFrame, dict[str, str]]:
+        """Add a step in which attributes have their own names, and return the columns' values in terms of that step."""
+        kinds = {name: kind for one in self.table.derive.values() for name, kind in inputs_of(one, self.table).items()}
+        inputs = [
+            f"{self._value(name, kind, MAPS)} AS {identifier(name)}" for name, kind in kinds.items() if name != TIME
+        ]
+        passed, failures = {name: f"`({place})`" for place, name in enumerate(values)}, []
+        rows = rows.selectExpr(TIME, *inputs, *(f"{one} AS {passed[name]}" for name, one in values.items()))
+        for name, kind in self._derived.items():
+            passed[layout.held[DERIVED + name][kind]], has_failed = guarded(self.table.derive[name], kind)
+            entry = literal(FAILED_PREFIX + name)
+            failures.append(f"IF({has_failed} AND isnull({passed[RESCUED]}[{entry}]), map({entry}, '{FAILED}'), map())")
+        rescued = f"map_concat(coalesce({passed[RESCUED]}, map()), {', '.join(failures)})"
+        return rows, passed | {RESCUED: f"IF(size({rescued}) > 0, {rescued}, NULL)"}
 
 
-def first_attributes(rows: DataFrame) -> list[tuple[str, str]]:
-    """Guess the result of `new_attributes` from the first rows, without a scan."""
-    shapes = rows.select(*map(F.map_keys, _TYPES)).limit(SAMPLE_ROWS).collect()
-    kinds = {
-        name: kind for place, kind in reversed([*enumerate(_TYPES.values())]) for one in shapes for name in one[place]
-    }
-    names = dict.fromkeys(name for one in shapes for name in sorted(chain(*one)))
-    return [(name, kinds[name]) for name in names if not name.startswith(HIDDEN) and name not in CHANGE_ATTRIBUTES]
+def shape_of(rows: DataFrame, *, is_sample: bool = False) -> Shape:
+    """Return the attributes of all rows or of the first ones, in the order of their first appearance."""
+    maps = ", ".join(f"map_keys({one})" for one in (*MAPS, f"map_filter(strings, (name, one) -> {_is_numeral('one')})"))
+    rows, first = (
+        rows.selectExpr(f"array({maps}) AS lists", "unix_micros(time_accepted) AS at"),
+        F.min("at").alias("at"),
+    )
+    if not is_sample:  # rows share few sets of names, so grouping them first is much cheaper than exploding every row
+        rows = rows.groupBy("lists").agg(first)
+    rows = rows.selectExpr("at", "posexplode(lists)").selectExpr("explode(col) AS name", "pos", "at")
+    rows = rows.limit(SAMPLE_VALUES) if is_sample else rows.groupBy("name", "pos").agg(first).limit(SHAPE_MAX)
+    shape: Shape = {}
+    for name, place, _ in sorted(rows.collect(), key=lambda one: (one[2] or 0, one[0])):
+        shape.setdefault(name, set()).update({[*MAPS][place]} if place < len(MAPS) else {"strings", NUMERALS})
+    return shape
 
 
-def plain_rows(rows: DataFrame, columns: Columns, table: TableSettings, batch: int) -> DataFrame:
-    """Return the same as `typed_rows` if no value needs a conversion or a rescue, in a fraction of its time.
-
-    Any other row has an entry in `_rescued`, and the result must then be discarded. One query for both kinds of rows
-    is too large for Spark to compile into one loop.
-    """
-    # There is one step with repeated expressions, because Spark gives each of those its own method and evaluates it
-    # once. Several steps would become one method that is too long for the JVM to compile.
-    strings, sizes = F.col("strings"), [F.size(one) for one in _TYPES]
-    own = usual_time(number(F.lit(table.time)), strings[table.time])
-    named, is_stored = _origin(table, batch, own), {}
-    for name, kind in attributes_of(columns).items():
-        named[name] = value = number(F.lit(name)) if kind == "double" else _value(name, kind, table)
-        is_stored[name] = F.abs(value) < 2.0**53 if kind == "double" else value.isNotNull()
-    is_stored[table.time] = (own == named[TIME]) & is_stored.get(table.time, F.lit(True))
-    is_stored[CONTENT] = strings[CONTENT].isNotNull()
-    named[RESCUED] = F.when(_count(is_stored.values()) < sum(sizes[1:], sizes[0]), F.create_map(F.lit(""), F.lit("")))
-    return rows.select(*(named[name].alias(name) for name in columns))
+def _origin(batch: int) -> dict[str, str]:
+    return {TIME: TIME, **ORIGIN, BATCH: f"{batch}L"}
 
 
-def typed_rows(rows: DataFrame, columns: Columns, table: TableSettings, batch: int) -> DataFrame:
-    """Return accepted rows with the given columns."""
-    attributes, reading = attributes_of(columns), reading_columns(table)
-    # The values are numbered at first, because an attribute may have the name of one of the log's columns.
-    aliases = {name: f"value{place}" for place, name in enumerate(attributes)}
-    values = (_value(name, kind, table).alias(aliases[name]) for name, kind in attributes.items())
-    timed = rows.withColumn("own", own_time(reading))
-    origin = (one.alias(name) for name, one in _origin(table, batch, F.col("own")).items())
-    converted = timed.select(*origin, "own", *_TYPES, *values)
-    is_stored = {name: F.col(alias).isNotNull() for name, alias in aliases.items()}
-    is_stored[table.time] = F.col("own").eqNullSafe(F.col(TIME)) | is_stored.get(table.time, F.lit(False))
-    is_stored[CONTENT] = F.col("strings")[CONTENT].isNotNull()
-    named = {name: F.col(alias) for name, alias in aliases.items()} | {RESCUED: _rescued(is_stored)}
-    return converted.select(*((named[name] if name in named else F.col(name)).alias(name) for name in columns))
+def _first(values: Sequence[str], kind: str = "string") -> str:
+    return f"coalesce({', '.join(values)})" if values else f"CAST(NULL AS {kind})"
 
 
-def rejected_rows(rows: DataFrame, table: TableSettings, batch: int) -> DataFrame:
-    """Return rejected rows with their attributes as a JSON object."""
-    visible = [F.map_filter(one, lambda name, _: ~_is_internal(name)) for one in _TYPES]
-    nulls = F.map_from_arrays("nulls", F.transform("nulls", lambda _: F.lit(None).cast("string")))
-    members = (F.regexp_extract(F.to_json(one), r"(?s)\A\{(.*)\}\z", 1) for one in (*visible, nulls))
-    joined = F.array_join(F.array_remove(F.array(*members), ""), ",")
-    attributes = F.concat(F.lit("{"), joined, F.lit("}")).alias("attributes")
-    return rows.select(*(one.alias(name) for name, one in _origin(table, batch).items()), _EXPECTATION, attributes)
+def _below(value: str, limit: float = float("inf")) -> str:
+    return f"IF(abs({value}) < double('{limit}'), {value}, NULL)"  # in Spark, NaN is greater than infinity
 
 
-def _origin(table: TableSettings, batch: int, own: Column | None = None) -> dict[str, Column]:
-    return {
-        TIME: event_time(reading_columns(table), own),
-        "_publisher": F.col("publisher"),
-        "_accepted": F.col("time_accepted"),
-        "_slot": F.col("slot"),
-        "_offset": F.col("offset"),
-        BATCH: F.lit(batch).cast("long"),
-    }
+def _is_numeral(value: str) -> str:
+    """The comparison spares most text the patterns: spaces, signs and digits all precede the colon."""
+    return f"{value} < ':' AND {value} RLIKE {literal(DECIMAL)} AND {value} NOT RLIKE {literal(IDENTIFIER)}"
 
 
-def _value(name: str, kind: str, table: TableSettings) -> Column:
-    """Return an attribute as a column of that type, null where it is missing or does not convert without loss."""
-    real, integer, written = (F.col(one)[name] for one in ("numbers", "integers", "strings"))
-    if kind == "double":
-        is_finite = F.abs(real) < float("inf")  # in Spark, NaN is greater than infinity
-        exact = F.when(F.abs(integer.cast("double")) < 2.0**53, integer.cast("double"))
-        return F.coalesce(F.when(is_finite, real), exact, _parsed(name))
-    if kind == "long":
-        whole = F.coalesce(integer, F.when(written.rlike(_INTEGER), written.cast("decimal(20,0)")))
-        fitting = F.when(whole.between(-(2**63), 2**63 - 1), whole.cast("long"))
-        return F.coalesce(fitting, F.when((F.abs(real) < 2.0**63) & (real == F.rint(real)), real.cast("long")))
-    if kind == "boolean":
-        return flag(F.lit(name))
-    # A number in a column that only happens to be text is rescued, so that the counter shows the wrong type.
-    return text(F.lit(name)) if name == table.key or name in table.columns else written
-
-
-def _parsed(name: str, pattern: str = _DECIMAL) -> Column:
-    written = F.col("strings")[name]
-    return F.when(written.rlike(pattern), written.cast("double"))
-
-
-def _rescued(is_stored: dict[str, Column]) -> Column:
+def _rescued(is_stored: dict[str, str], is_trial: bool) -> str:
     """Return the values that no column has stored, as text by name, or null if there are none."""
-    count = _count(is_stored.values())  # this is much cheaper than building the map
-    sizes = [F.size(one) for one in _TYPES]
-    stored = F.array_compact(F.array(*(F.when(one, F.lit(name)) for name, one in is_stored.items())))
-    everything = F.map_concat(*(F.col(one).cast("map<string,string>") for one in _TYPES))
-    others = F.map_filter(everything, lambda name, _: ~F.array_contains(stored, name) & ~_is_internal(name))
-    return F.when(count < sum(sizes[1:], sizes[0]), F.when(F.size(others) > 0, others))
+    # Counting is much cheaper than building the map.
+    has_more = f"{_sum([f'IF({one}, 1, 0)' for one in is_stored.values()])} < {_sum([f'size({one})' for one in MAPS])}"
+    if is_trial:
+        return f"IF({has_more}, map('', ''), NULL)"
+    stored = ", ".join(f"IF({one}, {literal(name)}, NULL)" for name, one in is_stored.items())
+    names = f"array_except({' || '.join(f'map_keys({one})' for one in MAPS)}, array({stored}))"
+    entries = f"transform(filter({names}, name -> {_IS_VISIBLE}), name -> (name, {_first([f'string({one}[name])' for one in MAPS])}))"
+    return f"IF({has_more}, map_from_entries(get(filter(array({entries}), one -> size(one) > 0), 0)), NULL)"
 
 
-def _count(conditions: Iterable[Column]) -> Column:
-    return joined([F.when(one, 1).otherwise(0) for one in conditions], operator.add)
+def _sum(terms: Sequence[str]) -> str:
+    """Add terms as a balanced tree, because a long chain overflows the stack of Spark's analyzer."""
+    half = len(terms) // 2
+    return f"({_sum(terms[:half])} + {_sum(terms[half:])})" if half else terms[0]
 
 
-def _is_internal(name: Column) -> Column:
-    return name.startswith(HIDDEN) | name.isin(sorted(CHANGE_ATTRIBUTES))
+_IS_VISIBLE = f"NOT (startswith(name, {literal(HIDDEN)}) OR name IN {tuple(sorted(CHANGE_ATTRIBUTES))})"

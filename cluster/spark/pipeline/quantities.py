@@ -1,0 +1,77 @@
+"""Finds the readings in a table's rows, as `cluster.readings.reading` defines them.
+
+Where a value is stored depends on what arrived first: in a numeric column, as text, or in `_rescued`. All three count
+alike, under the attribute's own name, so the aggregates do not depend on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from cluster.config.pipeline import TableSettings
+from cluster.devices import FALLBACKS
+from cluster.spark.pipeline.columns import DECIMAL, DERIVED, FIXED, IDENTIFIER, RESCUED, Sources
+from cluster.spark.pipeline.typed import reading_columns
+
+Places = npt.NDArray[np.intp]
+Numbers = npt.NDArray[np.float64]
+
+
+def quantities(rows: pa.Table, sources: Sources, table: TableSettings) -> Iterator[tuple[str, Places, Numbers]]:
+    """Yield each quantity once, with the indices of the rows that have a reading of it, and their values."""
+    reading, stored = reading_columns(table), _stored(rows, sources)
+    named, has_one = np.full(len(rows), None), np.zeros(len(rows), np.bool_)
+    for places, values in stored.get(reading.quantity, ()):
+        named[places] = values.to_numpy(zero_copy_only=False)
+    for name in stored.keys() & set(named) if reading.quantity in stored else ():
+        for places, values in stored[name]:
+            is_flag = np.asarray(pc.is_in(values.cast(pa.string()), pa.array(["true", "false"])))
+            has_one[places[(named[places] == name) & ~is_flag]] = True
+    for name in dict.fromkeys(one.removeprefix(DERIVED) for one in stored):
+        parts = [(places, _numbers(one)) for places, one in stored.get(DERIVED + name, ()) if one.type != pa.string()]
+        for places, values in () if name in table.keys or table.columns.get(name) == "string" else stored.get(name, ()):
+            counts = np.full(len(places), name not in reading.not_measured)
+            counts[has_one[places]] = named[places[has_one[places]]] == name
+            if counts.any() and not (name in FALLBACKS and values.type == pa.string()):
+                parts.append((places, np.where(counts, _numbers(values), np.nan)))
+        if parts:
+            places, numbers = (np.concatenate(one) for one in zip(*parts, strict=True))
+            finite = np.flatnonzero(np.isfinite(numbers))
+            places, firsts = np.unique(places[finite], return_index=True)  # of a row's values, the first counts
+            if len(places):
+                yield name, places, numbers[finite[firsts]]
+
+
+def _stored(rows: pa.Table, sources: Sources) -> dict[str, list[tuple[Places, pa.Array]]]:
+    """Return the indices and the values of each attribute: from numeric columns, text columns and then `_rescued`."""
+    stored: dict[str, list[tuple[Places, pa.Array]]] = {}
+    for kind in (pa.float64(), pa.int64(), pa.string()):
+        for name in (one.name for one in rows.schema if one.type == kind and one.name not in FIXED):
+            column = rows[name].combine_chunks()
+            stored.setdefault(sources.get(name, name), []).append(
+                (np.flatnonzero(column.is_valid()), column.drop_null())
+            )
+    if RESCUED in rows.column_names and rows[RESCUED].null_count < len(rows):
+        maps = rows[RESCUED].combine_chunks()
+        offsets = np.asarray(maps.offsets)
+        names, values = (one[offsets[0] : offsets[-1]] for one in (maps.keys.dictionary_encode(), maps.items))
+        places, codes = np.repeat(np.arange(len(rows)), np.diff(offsets)), np.asarray(names.indices)
+        groups = np.split(np.argsort(codes, kind="stable"), np.cumsum(np.bincount(codes)))
+        for name, group in zip(names.dictionary.to_pylist(), groups, strict=False):
+            stored.setdefault(name, []).append((places[group], values.take(group).fill_null("")))
+    return stored
+
+
+def _numbers(values: pa.Array) -> Numbers:
+    """Convert values to doubles, with NaN for text that is no number."""
+    if values.type != pa.string():
+        return np.asarray(values).astype(np.float64)
+    encoded = values.dictionary_encode()
+    is_number = pc.and_not(*(pc.match_substring_regex(encoded.dictionary, one) for one in (DECIMAL, IDENTIFIER)))
+    numbers: Numbers = np.array(pc.if_else(is_number, encoded.dictionary, "nan").to_pylist(), np.float64)
+    return numbers[np.asarray(encoded.indices)]
