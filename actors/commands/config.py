@@ -75,12 +75,14 @@ def check(file: str | None) -> None:
 
     This reads the users, certificates, scaling policy, device table, limit values and sink secrets. It writes nothing
     and opens no port or connection, so it is safe beside a running cluster. KITTIWAKE_CONFIG is the default for FILE.
+    The exception is a pipeline with `derive`, whose expressions it checks in a Spark session.
 
     Settings that are valid but can never work, such as a sink for an unknown condition, get a warning on stderr.
     """
     from actors.commands.config_warnings import config_warnings
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
+    from actors.pipeline.checking import check_derived
     from actors.reloading import check_files
     from actors.storage.users_file import UsersFile, users_warnings
     from cluster.config import load_config, read_yaml
@@ -99,7 +101,8 @@ def check(file: str | None) -> None:
         load_policy(settings.autoscaler)
     check_files(settings)
     users = UsersFile(settings, click.echo).check() if settings.store.url is None else None
-    for warning in config_warnings(site) + ([] if users is None else users_warnings(users, settings)):
+    warnings = config_warnings(site) + check_derived(settings.pipeline)
+    for warning in warnings + ([] if users is None else users_warnings(users, settings)):
         click.echo(f"warning: {warning}", err=True)
     click.echo(f"{path} is valid" + (", but empty: it gives the default settings" if read_yaml(path) is None else ""))
 

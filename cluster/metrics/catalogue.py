@@ -676,6 +676,7 @@ PIPELINE_TABLES = tuple(
     for make, name, key, text in (
         (_counter, "rows", "rows", "Rows in a table of the pipeline."),
         (_counter, "rescued", "rescued", "Values that did not fit their column, and went to `_rescued`."),
+        (_counter, "rescued_attributes", "rescued_attributes", "Attributes that have had their first rescued value."),
         (_counter, "rejected", "rejected", "Rows that failed an expectation."),
         (_counter, "gap_rows", "gaps", "Rows that retention deleted before a table had read them."),
         (_gauge, "lag_rows", "lag_rows", "Rows of the matched output that a table has not read."),

@@ -512,15 +512,15 @@ groups:
           description: >-
             These rows will never reach the table. Repair the pipeline, whose error `kittiwake pipeline status` shows,
             or raise the retention in the configuration's section `output`.
-      # One rescued value usually means that a device has changed an attribute's type.
+      # Only an attribute's first rescued value is news: many devices send "unavailable" every day.
       - alert: KittiwakePipelineRescues
-        expr: increase(kittiwake_pipeline_rescued_total[15m]) > 0
+        expr: increase(kittiwake_pipeline_rescued_attributes_total[15m]) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "Values do not fit their columns in the table {{ $labels.table }}"
+          summary: "Values of another attribute do not fit their column in the table {{ $labels.table }}"
           description: >-
-            They are in the column `_rescued`, and the aggregates omit them. Correct the device, or declare the type in
-            the table's `columns` and run `kittiwake pipeline rebuild`.
+            They are in the column `_rescued`, and `kittiwake pipeline status` names the attribute. Correct the device,
+            or declare the type in the table's `columns` and run `kittiwake pipeline rebuild`.
       # Expectations exist to reject a few rows. More than one in ten points to a broken device or expectation.
       - alert: KittiwakePipelineRejects
         expr: 9 * increase(kittiwake_pipeline_rejected_total[15m]) > increase(kittiwake_pipeline_rows_total[15m])

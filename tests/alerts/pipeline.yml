@@ -60,7 +60,8 @@ tests:
     input_series:
       - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
       - {series: 'kittiwake_pipeline_rows_total{table="air"}', values: '0+100x70'}
-      - {series: 'kittiwake_pipeline_rescued_total{table="air"}', values: '7x15 8x55'}
+      - {series: 'kittiwake_pipeline_rescued_total{table="air"}', values: '7+5x70'}
+      - {series: 'kittiwake_pipeline_rescued_attributes_total{table="air"}', values: '7x15 8x55'}
       - {series: 'kittiwake_pipeline_rejected_total{table="air"}', values: '0+1x40 100+100x29'}
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'

@@ -6,7 +6,12 @@
     state       what each commit records, and which offsets the next batch reads
     columns     decides which attributes become columns
     files       decides which files a step reads or rewrites
+    loading     writes and commits a batch
     typed       converts the log's rows to a table's rows
+    derived     checks and guards the expressions of derived columns
+    restoring   converts a table's rows back to the log's rows
+    quantities  finds the readings in a table's rows
+    tuning      the settings of Spark and its JVM
     aggregates  adds a table's new rows to its aggregates
     delta       commits to a Delta table, and deletes its unused files
 

@@ -56,7 +56,7 @@ def derived_type(spark: SparkSession, table: TableSettings, name: str) -> str:
         # Inside an aggregate, Spark refuses what does not depend on one row alone: sum, lag, explode and rand.
         rows.selectExpr(f"max(string(({expression}\n)))").collect()
     except PySparkException as error:
-        hint = "each row is computed alone, an attribute is a number unless `columns` declares it, and `a.b` needs backticks"
+        hint = "an attribute is a number unless `columns` declares it, and a name such as `a.b` needs backticks"
         raise SparkError(f"derive.{name}: {str(error).strip().splitlines()[0][:500]} ({hint})") from None
     if not isinstance(kind, NumericType) and kind.typeName() not in ("string", "boolean"):
         raise SparkError(f"derive.{name}: the result must be a number, text or a boolean, not {kind.simpleString()}")

@@ -23,7 +23,8 @@ _SPELLINGS = {
     "integers": r"\A(0|-?[1-9]\d{0,19})\z",
     "flags": r"\A(true|false)\z",
 }
-_GUESS = f"CASE {' '.join(f'WHEN one RLIKE {literal(one)} THEN {at!r}' for at, one in _SPELLINGS.items())} ELSE 'strings' END"
+_CASES = " ".join(f"WHEN one RLIKE {literal(pattern)} THEN '{at}'" for at, pattern in _SPELLINGS.items())
+_GUESS = f"CASE {_CASES} ELSE 'strings' END"
 """The map of a value that is stored as text, by whether Spark would spell a number or a boolean like that."""
 
 

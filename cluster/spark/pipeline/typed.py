@@ -96,7 +96,7 @@ class Converter:
         return layout
 
     def split(self, log: DataFrame) -> tuple[DataFrame, DataFrame | None, DataFrame | None]:
-        """Return the selected rows: the accepted ones, those that fail an expectation, and those that are no readings."""
+        """Return the selected rows that are accepted, that fail an expectation, and that are no readings."""
         expected = {name: tree_of_text(one) for name, one in self.table.expect.items()}
         # Numeric text becomes a number in the table, so it must not escape an expectation.
         names = sorted({name for one in expected.values() for name in tree.attributes_of(one)})
@@ -246,7 +246,8 @@ def _rescued(is_stored: dict[str, str], is_trial: bool) -> str:
         return f"IF({has_more}, map('', ''), NULL)"
     stored = ", ".join(f"IF({one}, {literal(name)}, NULL)" for name, one in is_stored.items())
     names = f"array_except({' || '.join(f'map_keys({one})' for one in MAPS)}, array({stored}))"
-    entries = f"transform(filter({names}, name -> {_IS_VISIBLE}), name -> (name, {_first([f'string({one}[name])' for one in MAPS])}))"
+    value = _first([f"string({one}[name])" for one in MAPS])
+    entries = f"transform(filter({names}, name -> {_IS_VISIBLE}), name -> (name, {value}))"
     return f"IF({has_more}, map_from_entries(get(filter(array({entries}), one -> size(one) > 0), 0)), NULL)"
 
 
