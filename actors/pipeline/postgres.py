@@ -7,6 +7,7 @@ a lost reply, a second process and a restored database therefore all lead to the
 from __future__ import annotations
 
 import hashlib
+import logging
 
 import psycopg
 import pyarrow as pa
@@ -30,29 +31,38 @@ CREATE TABLE IF NOT EXISTS kittiwake_positions (
 );
 CREATE TABLE IF NOT EXISTS kittiwake_aggregates (
     source text, key text NOT NULL, quantity text NOT NULL, start timestamptz, readings bigint NOT NULL,
-    mean float8, min float8, max float8, sum float8, series bytea, PRIMARY KEY (source, start, series)
+    mean float8, min float8, max float8, sum float8, series bytea, first float8, last float8, increase float8,
+    PRIMARY KEY (source, start, series)
 );
 UPDATE kittiwake_positions SET generation = ''"""
 """`series` is a hash of the key and the quantity, which may be too long for an index or contain null characters."""
+_MEASURES, _NEWER = ("mean", "min", "max", "sum"), ("first", "last", "increase")
+_EXTEND = (
+    f"ALTER TABLE kittiwake_aggregates {', '.join(f'ADD IF NOT EXISTS {one} float8' for one in _NEWER)}; "
+    "UPDATE kittiwake_positions SET generation = ''"
+)
 _LOCK = """
 INSERT INTO kittiwake_positions AS stored (source) VALUES (%s)
 ON CONFLICT (source) DO UPDATE SET version = stored.version RETURNING location, table_id, generation, version"""
 _UPSERT = """
-INSERT INTO kittiwake_aggregates (source, key, quantity, start, readings, mean, min, max, sum, series)
-SELECT %s, key, quantity, to_timestamp(start_s), readings, mean, min, max, sum, series FROM unnest(
-    %b::text[], %b::text[], %b::bigint[], %b::bigint[], %b::float8[], %b::float8[], %b::float8[], %b::float8[],
-    %b::bytea[]
-) AS changed (key, quantity, start_s, readings, mean, min, max, sum, series)
-ON CONFLICT (source, start, series) DO UPDATE SET
-    readings = excluded.readings, mean = excluded.mean, min = excluded.min, max = excluded.max, sum = excluded.sum"""
+INSERT INTO kittiwake_aggregates (source, key, quantity, start, readings, {names}, series)
+SELECT %s, key, quantity, to_timestamp(start_s), readings, {names}, series
+FROM unnest(%b::text[], %b::text[], %b::bigint[], %b::bigint[], {arrays} %b::bytea[])
+    AS changed (key, quantity, start_s, readings, {names}, series)
+ON CONFLICT (source, start, series) DO UPDATE SET readings = excluded.readings, {updates}"""
+_SAMPLE = "SELECT * FROM kittiwake_aggregates WHERE source = %s ORDER BY start DESC LIMIT 1"
+_DELETE = "DELETE FROM kittiwake_aggregates WHERE source = %s AND start BETWEEN to_timestamp(%s) AND to_timestamp(%s)"
 _CLAIM = "UPDATE kittiwake_positions SET location = %s, table_id = %s WHERE source = %s"
 _STORE = "UPDATE kittiwake_positions SET generation = %s, version = %s WHERE source = %s"
+
+log = logging.getLogger("kittiwake")
 
 
 class PostgresCopy:
     def __init__(self, config: Config) -> None:
         self._settings = settings_of(config)
         self._connection: PrimaryConnection | None = None
+        self._may_alter = True
 
     def send(self, name: str) -> None:
         """Bring the rows of the aggregates `name` up to date. Raises KittiwakeError, or an error of the storage."""
@@ -73,8 +83,10 @@ class PostgresCopy:
         connection.execute(TRANSACTION_SETTINGS)
         if connection.execute(_EXISTS).fetchone() != (True, True):  # a user who may not create tables can still write
             connection.execute(_CREATE)
+        measures = self._measures(connection)
         ((location, owner, generation, version),) = connection.execute(_LOCK, (name,)).fetchall()
-        since = Position(generation, version)
+        # TRUNCATE leaves the position. After this query, it waits for the end of the transaction.
+        since = Position(generation, version) if connection.execute(_SAMPLE, (name,)).fetchone() else None
         changes = read_changes(self._settings.to, name, since)
         if changes is None or changes.position == since:
             return
@@ -87,9 +99,26 @@ class PostgresCopy:
                 )
             connection.execute(_CLAIM, (self._settings.to.partition("?")[0], own, name))
             connection.execute("DELETE FROM kittiwake_aggregates WHERE source = %s", (name,))
+        elif changes.replaced_us:
+            connection.execute(_DELETE, (name, *(one / 10**6 for one in changes.replaced_us)))
+        updates = ", ".join(f"{one} = excluded.{one}" for one in measures)
+        upsert = _UPSERT.format(names=", ".join(measures), arrays="%b::float8[], " * len(measures), updates=updates)
         for batch in changes.batches():
-            connection.execute(_UPSERT, (name, *_arrays(batch)))
+            connection.execute(upsert, (name, *_arrays(batch, measures)))
         connection.execute(_STORE, (changes.position.generation, changes.position.version, name))
+
+    def _measures(self, connection: PrimaryConnection) -> tuple[str, ...]:
+        """Add the columns that a table from version 0.15 or earlier lacks, and return those to fill."""
+        if {one.name for one in connection.execute(_SAMPLE, ("",)).description or ()}.issuperset(_NEWER):
+            return _MEASURES + _NEWER
+        if self._may_alter:
+            try:
+                with connection.transaction():
+                    connection.execute(_EXTEND)
+            except psycopg.errors.InsufficientPrivilege:
+                self._may_alter = False
+                log.warning("PostgreSQL gets no first, last and increase until the table's owner runs: %s", _EXTEND)
+        return _MEASURES + _NEWER if self._may_alter else _MEASURES
 
 
 def table_id(to: str, name: str) -> str:
@@ -97,12 +126,15 @@ def table_id(to: str, name: str) -> str:
     return str(DeltaTable(uri, storage_options=options).metadata().id)
 
 
-def _arrays(batch: pa.RecordBatch) -> list[list[object]]:
+def _arrays(batch: pa.RecordBatch, measures: tuple[str, ...]) -> list[list[object]]:
     keys, quantities = batch["key"].to_pylist(), batch["quantity"].to_pylist()
     pairs = zip(keys, quantities, strict=True)
     return [
         *([text.replace("\0", "\ufffd") for text in texts] for texts in (keys, quantities)),
         batch["start"].cast(pa.timestamp("s", "UTC")).cast(pa.int64()).to_pylist(),
-        *(batch[name].to_pylist() for name in ("readings", "mean", "min", "max", "sum")),
+        *(
+            batch[one].to_pylist() if one in batch.schema.names else [None] * len(keys)
+            for one in ("readings", *measures)
+        ),
         [hashlib.sha256(f"{len(key)} {key}{quantity}".encode()).digest()[:16] for key, quantity in pairs],
     ]

@@ -54,6 +54,6 @@ class AggregatePublisher:
 
 def _with_unix_times(changes: Changes) -> Iterator[pa.RecordBatch]:
     """Yield the rows with `start` in seconds, because a wrong clock's day can be outside the range of `datetime`."""
-    for batch in changes.batches():
+    for batch in changes._replace(replaced_us=None).batches():  # subscribers already have the unchanged rows
         seconds = batch["start"].cast(pa.timestamp("s", "UTC")).cast(pa.int64())
         yield batch.set_column(batch.schema.get_field_index("start"), "start", seconds)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_args
 
 from msgspec import Meta, field, structs
 
@@ -13,7 +13,8 @@ from cluster.config.base import File, Settings
 TABLES_MAX = 100
 REJECTED_SUFFIX = "_rejected"
 
-Period = Literal["1h", "1d"]
+Period = Literal["1m", "2m", "5m", "10m", "15m", "20m", "30m", "1h", "2h", "3h", "4h", "6h", "8h", "12h", "1d"]
+PERIODS: tuple[Period, ...] = get_args(Period)
 ColumnType = Literal["double", "long", "string", "boolean"]
 Attribute = Annotated[str, Meta(min_length=1)]
 DeviceKey = Attribute | Annotated[tuple[Attribute, ...], Meta(min_length=1, max_length=16)]
@@ -39,8 +40,8 @@ class TableSettings(Settings, frozen=True):
     derive: Further columns by name, as Spark SQL expressions over the attributes, such as `{celsius: (temp_f - 32) /
     1.8}`.
     expect: Filters by name. A row that fails one goes to the table `NAME_rejected`.
-    every: The periods of the aggregates, `1h` and `1d`, which go to the tables `NAME_1h` and `NAME_1d`.
-    timezone: The IANA time zone that defines the days of `1d`.
+    every: The periods of the aggregates, such as `15m`, `1h` and `1d`, which go to tables such as `NAME_1h`.
+    timezone: The IANA time zone whose clock defines the windows.
     stamps: Whether a timestamp marks the `end` or the `start` of a measurement. With `end`, a reading of exactly 10:00
     counts in the hour from 09:00.
     publish: true also publishes each new or corrected aggregate to the broker.
@@ -145,6 +146,8 @@ def pipeline_errors(pipeline: PipelineSettings) -> Iterator[tuple[tuple[str, ...
         yield ("tables",), f"needs 1 to {TABLES_MAX} tables; without this key there is one, with all readings"
     for name, table in pipeline.tables.items():
         yield from ((("tables", name, *path), reason) for path, reason in _table_errors(name, table))
+        for taken in sorted(pipeline.tables.keys() & {aggregate_name(name, period) for period in table.every}):
+            yield ("tables", name, "every"), f"needs the name {taken}, which another table has"
 
 
 def _table_errors(name: str, table: TableSettings) -> Iterator[tuple[tuple[str, ...], str]]:

@@ -12,7 +12,11 @@
     restoring   converts a table's rows back to the log's rows
     quantities  finds the readings in a table's rows
     tuning      the settings of Spark and its JVM
-    aggregates  adds a table's new rows to its aggregates
+    aggregates  keeps a table's aggregates equal to those of its rows
+    periods     divides time into windows
+    windows     the arithmetic of aggregates
+    scanning    computes aggregates from a table's files
+    draft       changes the files of a table of aggregates
     delta       commits to a Delta table, and deletes its unused files
 
 `state`, `columns` and `files` are pure.

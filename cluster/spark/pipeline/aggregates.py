@@ -1,101 +1,160 @@
-"""Adds a table's new rows to its hourly or daily aggregates.
+"""Keeps a table's aggregates equal to those of its rows, without a Spark job.
 
-Count, sum, minimum and maximum can be merged, so a round reads only the new rows and the files with the windows that
-they fall into. A late reading is therefore no different from any other. Recomputing the touched windows would also
-allow percentiles, but would read the whole current day in every round.
+New rows are merged into their windows. Any other change marks a range of windows as stale, and the following rounds
+compute them again from the rows: a change by another program, a rebuild, other settings, or an upgrade. Windows whose
+rows have expired are never computed again.
 """
 
 from __future__ import annotations
 
-import msgspec
-from pyspark.sql import Column, DataFrame
-from pyspark.sql import functions as F
+import logging
+import secrets
+import time
+from collections.abc import Callable
+
+import numpy as np
+from msgspec.structs import replace
 
 from cluster.config.pipeline import Period, TableSettings
-from cluster.reading_time import YEAR_1_S
-from cluster.spark.jobs.readings import moment
-from cluster.spark.pipeline import files
-from cluster.spark.pipeline.columns import AGGREGATE, BATCH, START, TIME, VERSION, Columns, attributes_of
-from cluster.spark.pipeline.delta import Table
-from cluster.spark.pipeline.state import State
-from cluster.spark.pipeline.typed import quoted, reading_columns
-from cluster.spark.storage import SparkStorage
+from cluster.spark.pipeline.columns import AGGREGATE, START
+from cluster.spark.pipeline.delta import ConflictError, Table
+from cluster.spark.pipeline.draft import Draft
+from cluster.spark.pipeline.periods import BEGIN_US, DAY_US, END_US, HOUR_US, MINUTE_US, Grid, expiry_us, whole_second
+from cluster.spark.pipeline.scanning import PART_WINDOWS, Scanner
+from cluster.spark.pipeline.state import State, noted
+from cluster.spark.pipeline.windows import Windows, aligned, among, merged, union
 
-WINDOWS_MAX = 100_000
-"""If new rows fall into more windows, all files are rewritten, because the driver does not collect a longer list."""
+MARGINS_US = (MINUTE_US, HOUR_US, 3 * DAY_US)
+"""How far to look for the readings around a late one, in successive attempts. The last covers any window."""
 
-
-def aggregate_definition(source: State, table: TableSettings, period: Period) -> dict[str, str]:
-    timezone = table.timezone if period == "1d" else "UTC"
-    return {"source": source.generation, "stamps": table.stamps, "timezone": timezone}
+logger = logging.getLogger(__name__)
 
 
-def aggregate(
-    storage: SparkStorage, source: Table, target: Table, table: TableSettings, period: Period, rows_max: int
+def is_current(source: Table, target: Table, settings: TableSettings) -> bool:
+    if not target.exists or target.state.definition != _definition(source.state, settings):
+        return False
+    return target.state.batch >= source.state.batch and not target.state.stale
+
+
+@np.errstate(all="ignore")  # a sum may overflow to infinity
+def update(
+    source: Table, target: Table, settings: TableSettings, period: Period, rows_max: int, report: Callable[[str], None]
 ) -> None:
-    """Add the next batches of `source`, about `rows_max` rows at most, to `target` in one commit."""
-    done = target.state.batch
-    inputs, last = files.to_aggregate(source.files(), done, source.state.batch, rows_max)
-    state = msgspec.structs.replace(target.state, batch=last)
-    if not inputs:
-        target.commit(state, [])
+    """Add the new rows, compute the stale windows of about `rows_max` rows, and delete the expired windows."""
+    if not target.refresh():
+        target.reset(AGGREGATE, State(generation=secrets.token_hex(8), definition={}))
+    state = _planned(source, target, settings, period)
+    if state.batch > source.state.batch:  # another process is ahead of this one
         return
-    rows = source.read(storage, inputs).where(F.col(BATCH).between(done + 1, last))
-    start, replaced = _start(table, period), target.files()
-    if any(map(files.is_full, replaced)):
-        starts = rows.select(F.unix_micros(start)).distinct().limit(WINDOWS_MAX).collect()
-        if len(starts) < WINDOWS_MAX:
-            replaced = files.to_correct(replaced, [one for (one,) in starts])
-    value = F.col("value")
-    new = _readings(rows, source.columns, table, start).select(
-        "key",
-        "quantity",
-        START,
-        F.lit(1).cast("long").alias("readings"),
-        *(value.alias(name) for name in ("min", "max", "sum")),
-        F.lit(target.version + 1).cast("long").alias(VERSION),
-    )
-    merged = (
-        new.unionByName(target.read(storage, replaced).drop("mean"))
-        .groupBy(START, "key", "quantity")
-        .agg(
-            F.sum("readings").alias("readings"),
-            F.min("min").alias("min"),
-            F.max("max").alias("max"),
-            F.sum("sum").alias("sum"),
-            F.max(VERSION).alias(VERSION),
+    target.add_columns(AGGREGATE, state)
+    draft, grid = Draft(target), Grid(period, settings.timezone, settings.stamps, state.seam_us or BEGIN_US)
+    scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
+    draft.delete(low := expiry_us(settings, settings.aggregates_retention_s, time.time()))
+    if state.batch < source.state.batch:
+        for new, _ in scanner.scan([low, END_US], after=state.batch):
+            draft.put(_with_new(scanner, draft.find(new), new, state.batch))
+    stale = []
+    low, rows_max = max(low, _intact_from(source, target, grid)) if state.stale else low, rows_max + scanner.rows_read
+    for first, last in sorted(state.stale):
+        low, high = max(low, grid.floor(first)), grid.ceiling(last + 1)
+        while low < high and scanner.rows_read < rows_max:
+            low = _recompute(scanner, draft, low, high, rows_max)
+        if low < high:
+            stale.append((low, high - 1))
+            low = high
+    draft.commit(replace(state, batch=source.state.batch, stale=stale))
+
+
+def erase(target: Table, key: str) -> int:
+    """Delete all windows of a key, also those whose rows have expired, and return their number."""
+    state = _with_foreign(target)
+    draft = Draft(target)
+    count = draft.delete(key=key)
+    draft.commit(state)
+    return count
+
+
+def _definition(source: State, table: TableSettings) -> dict[str, str]:
+    """Return what decides the aggregates. Format 1 recorded less, so all its windows become stale."""
+    grid = {"timezone": table.timezone, "stamps": table.stamps}
+    others = {"fallback": str(table.fallback is not False), "retention": str(table.aggregates_retention_s)}
+    return {"source": source.generation, **grid, **others}
+
+
+def _with_foreign(target: Table) -> State:
+    """Return the state, with the windows that another program has changed marked as stale."""
+    state, ranges = target.state, target.changed_ranges() if target.is_foreign else []
+    return replace(state, stale=state.stale + ranges, changes=noted(state.changes, target.version + 1, ranges))
+
+
+def _planned(source: Table, target: Table, settings: TableSettings, period: Period) -> State:
+    """Return the target's state, with everything that new rows do not explain marked as stale."""
+    state, definition = _with_foreign(target), _definition(source.state, settings)
+    if state.definition == definition:
+        changes = [one for one in source.state.changes if one.batch > state.batch]
+        if any(BEGIN_US < one.first_us < whole_second(source.state.expired_us or BEGIN_US) for one in changes):
+            logger.warning("table %s: windows whose rows have expired do not follow changes of older rows", target.name)
+        shift = settings.stamps == "end"
+        ranges = [(max(one.first_us - shift, BEGIN_US), max(one.last_us, BEGIN_US)) for one in changes]
+        return replace(state, stale=state.stale + ranges)
+    if state.definition.get("source") != source.state.generation:
+        if not source.is_latest():  # a process that has not seen a rebuild must not undo the work of one that has
+            raise ConflictError(source.name)
+        state = replace(state, batch=source.state.batch, generation=state.generation or secrets.token_hex(8))
+    old = definition | state.definition
+    border = _intact_from(source, target, Grid(period, old["timezone"], seam_us=state.seam_us or BEGIN_US))
+    if border != whole_second(state.seam_us or BEGIN_US):
+        state = replace(state, seam_us=border + (old["stamps"] == "end"))
+    return replace(state, definition=definition, stale=[(BEGIN_US, END_US)])
+
+
+def _intact_from(source: Table, target: Table, grid: Grid) -> int:
+    """Return the border before which stored windows may have lost rows to the retention."""
+    if source.state.expired_us is None:
+        return BEGIN_US
+    border = grid.ceiling(whole_second(max(source.state.expired_us, grid.seam_us)))
+    return border if any(one.times_us[0] < border for one in target.files()) else BEGIN_US
+
+
+def _recompute(scanner: Scanner, draft: Draft, low: int, high: int, rows_max: int) -> int:
+    """Replace the windows from `low` on by those of the rows, and return where that has stopped, at most at `high`."""
+    count = 0
+    for file in sorted((one for one in draft.files if one.times_us[0] > low), key=lambda one: one.times_us):
+        if (count := count + file.rows) > PART_WINDOWS:  # the stored windows must fit into memory too
+            high = min(high, scanner.grid.ceiling(file.times_us[0]))
+            break
+    for windows, end in scanner.scan([low, high]):
+        if end > low:
+            stored, low = draft.between(low, end), end
+            draft.put(windows, stored[~among(stored, windows)])
+            if scanner.rows_read >= rows_max:
+                break
+    return low
+
+
+def _with_new(scanner: Scanner, old: Windows, new: Windows, done: int) -> Windows:
+    """Merge the aggregates of the batches after `done` into the stored ones.
+
+    A late reading between two others changes the steps there. The rows around it are aggregated with and without the
+    new batches, and the difference corrects `_resets`. Reading the whole window could take a day's rows in each round.
+    """
+    windows, old = merged(old, new), aligned(old, new)
+    late = np.flatnonzero(np.isnan(windows["_resets"]) & ~np.isnan(windows["first"]))
+    for margin_us in MARGINS_US:
+        if not len(late):
+            break
+        stored, added, both = old[late], new[late], windows[late]
+        starts, places = np.unique(added[START], return_inverse=True)
+        lows, highs = np.full(len(starts), END_US), np.full(len(starts), BEGIN_US)
+        np.minimum.at(lows, places, np.maximum(added["_first_time"] - margin_us, both["_first_time"]))
+        np.maximum.at(highs, places, np.minimum(added["_last_time"] + margin_us, both["_last_time"]))
+        spans = np.stack([scanner.grid.moments(lows), scanner.grid.moments(highs) + 1], 1).ravel().tolist()
+        before, after = (
+            aligned(union(*(one[among(one, added)] for one, _ in scanner.scan(spans, upto=upto))), added)
+            for upto in (done, np.inf)
         )
-        .withColumn("mean", F.col("sum") / F.col("readings"))
-    )
-    # One writer leaves at most one file that is not full, and gives each file a short range of windows.
-    ordered = merged.select(*AGGREGATE).coalesce(1).sortWithinPartitions(START, "key", "quantity")
-    target.commit(state, [one for one, _ in target.write(storage, ordered, files.AGGREGATE_FILE_ROWS)], replaced)
-
-
-def _start(table: TableSettings, period: Period) -> Column:
-    """Return the start of a row's window: the hour in UTC, or the day in the table's time zone."""
-    within = moment(F.col(TIME), reading_columns(table))
-    if period == "1h":
-        start = F.date_trunc("hour", within)
-    else:
-        start = F.to_utc_timestamp(F.date_trunc("day", F.from_utc_timestamp(within, table.timezone)), table.timezone)
-    # An unset clock often reports the first moment of the year 1, and Python has no earlier timestamps.
-    return F.greatest(start, F.timestamp_seconds(F.lit(YEAR_1_S)))
-
-
-def _readings(rows: DataFrame, columns: Columns, table: TableSettings, start: Column) -> DataFrame:
-    """Return key, start, quantity and value of each reading, as `cluster.readings.reading` defines it."""
-    reading = reading_columns(table)
-    numeric = [name for name, kind in attributes_of(columns).items() if kind in ("double", "long")]
-    pairs = [part for name in numeric for part in (F.lit(name), quoted(name).cast("double"))]
-    named = quoted(reading.quantity) if columns.get(reading.quantity) == "string" else F.lit(None).cast("string")
-    whole = rows.select(
-        F.coalesce(quoted(table.key).cast("string"), F.lit("")).alias("key"),
-        start.alias(START),
-        named.alias("named"),
-        F.create_map(*pairs).cast("map<string,double>").alias("values"),
-    )
-    flat = whole.select("key", START, "named", F.explode("values").alias("quantity", "value"))
-    quantity = F.col("quantity")
-    is_reading = F.coalesce(quantity == F.col("named"), ~quantity.isin(list(reading.not_measured)))
-    return flat.where(is_reading & F.col("value").isNotNull())
+        windows["_resets"][late] = stored["_resets"] - before["_resets"] + after["_resets"]
+        has_earlier = (after["_first_time"] < added["_first_time"]) | (lows[places] <= both["_first_time"])
+        has_later = (after["_last_time"] > added["_last_time"]) | (highs[places] >= both["_last_time"])
+        late = late[~(has_earlier & has_later)]
+    return windows

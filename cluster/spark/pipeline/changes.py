@@ -9,13 +9,14 @@ from typing import NamedTuple
 
 import msgspec
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from deltalake.exceptions import DeltaError
 
 from cluster.output.disk import Disk, open_disk
-from cluster.spark.pipeline.columns import VERSION
+from cluster.spark.pipeline.columns import AGGREGATE, START, VERSION
 from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.periods import BEGIN_US, END_US
+from cluster.spark.pipeline.scanning import ARROW_TYPES, integers
 
 BATCH_ROWS = 8_192
 PUBLISHED = "_published"
@@ -23,7 +24,7 @@ PUBLISHED = "_published"
 
 
 class Position(msgspec.Struct, frozen=True):
-    """A version of a table of aggregates. The generation changes whenever the table is rebuilt or created again."""
+    """A version of a table of aggregates. The generation changes whenever the table is created again."""
 
     generation: str
     version: int
@@ -48,13 +49,20 @@ class Changes(NamedTuple):
     lake: Disk
     paths: list[str]
     after: int
+    replaced_us: tuple[int, int] | None
+    """An inclusive range of `start`, to which the same applies as to the table with `is_whole`."""
 
     def batches(self) -> Iterator[pa.RecordBatch]:
-        """Yield each changed row once, with the columns `columns.AGGREGATE`. The order is the same in every call."""
+        """Yield each changed row once, with the public columns of its file. The order is the same in every call."""
+        low, high = self.replaced_us or (1, 0)
         for path in self.paths:
-            for batch in pq.ParquetFile(io.BytesIO(self.lake.read(path))).iter_batches(BATCH_ROWS):
-                if len(changed := batch.filter(pc.greater(batch.column(VERSION), self.after))):
-                    yield changed
+            file = pq.ParquetFile(io.BytesIO(self.lake.read(path)), coerce_int96_timestamp_unit="us")
+            names = [one for one in file.schema_arrow.names if one in AGGREGATE and not one.startswith("_")]
+            for batch in file.iter_batches(BATCH_ROWS, columns=names):
+                starts = integers(batch[START].cast(ARROW_TYPES["timestamp"]))
+                is_changed = (integers(batch[VERSION]) > self.after) | ((low <= starts) & (starts <= high))
+                if is_changed.any():
+                    yield batch.filter(is_changed)
 
 
 def read_published(lake: Disk, name: str) -> Published | None:
@@ -85,5 +93,12 @@ def read_changes(to: str, name: str, since: Position | None, until: Position | N
 def _changes(table: Table, since: Position | None) -> Changes:
     position = Position(table.state.generation, table.version)
     after = since.version if since is not None and since.generation == position.generation else -1
-    files = sorted((one for one in table.files() if one.serials[1] > after), key=lambda one: (one.times_us, one.path))
-    return Changes(position, after < 0, table.lake, [f"{table.name}/{one.path}" for one in files], after)
+    ends = [end for one in table.state.changes if one.batch > after >= 0 for end in (one.first_us, one.last_us)]
+    low, high = max(min(ends, default=END_US), BEGIN_US), min(max(ends, default=BEGIN_US), END_US)
+    files = [
+        one
+        for one in table.files()
+        if one.serials[1] > after or max(low, one.times_us[0]) <= min(high, one.times_us[1])
+    ]
+    paths = [f"{table.name}/{one.path}" for one in sorted(files, key=lambda one: (one.times_us, one.path))]
+    return Changes(position, after < 0, table.lake, paths, after, (low, high) if ends else None)

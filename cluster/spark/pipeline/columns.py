@@ -34,6 +34,8 @@ AGGREGATE: Columns = {
     "readings": "long",
     **dict.fromkeys(("mean", "min", "max", "sum"), "double"),
     VERSION: "long",
+    **dict.fromkeys(("first", "last", "increase", "_resets"), "double"),
+    **dict.fromkeys(("_first_time", "_last_time"), "timestamp"),
 }
 
 ATTRIBUTES_MAX = 500

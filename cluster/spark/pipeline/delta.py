@@ -13,6 +13,7 @@ import os
 import re
 import secrets
 import time
+import uuid
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 from urllib.parse import unquote
@@ -196,6 +197,26 @@ class Table:
             files.append((DataFile(inside, size, footer.num_rows, now_ms, ranges[0], ranges[1], nulls), footer))
         return files
 
+    def open(self, file: DataFile) -> pq.ParquetFile:
+        path = f"{self.lake.root}/{self.name}/{file.path}"
+        system = self.lake.system if isinstance(self.lake, RemoteDisk) else None
+        return pq.ParquetFile(
+            path, filesystem=system, coerce_int96_timestamp_unit="us", page_checksum_verification=True
+        )
+
+    def write_arrow(self, rows: pa.Table) -> DataFile:
+        """Write one file from the driver, without committing it."""
+        path, sink = f"{_FOLDER}{secrets.token_hex(8)}/part-0-{uuid.uuid4()}-c0.zstd.parquet", pa.BufferOutputStream()
+        texts = [one.name for one in rows.schema if one.type == pa.string()]
+        pq.write_table(
+            rows, sink, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
+        )
+        self._write_file(path, data := sink.getvalue().to_pybytes())
+        ranged = (rows[one].cast(pa.int64()).to_numpy() for one in _ranged(self.columns))
+        return DataFile(
+            path, len(data), len(rows), time.time_ns() // 10**6, *((int(one.min()), int(one.max())) for one in ranged)
+        )
+
     def reset(
         self, columns: Columns, state: State, pending: Sequence[DataFile] = (), added: Sequence[DataFile] = ()
     ) -> None:
@@ -297,20 +318,23 @@ class Table:
 
     def _write_copy(self, version: int, state: bytes) -> int:
         number = version << _RANDOM_BITS | secrets.randbits(_RANDOM_BITS)
+        self._write_file(f"{COPIES}/{number}", state)
+        return number
+
+    def _write_file(self, path: str, data: bytes) -> None:
         if isinstance(self.lake, RemoteDisk):
-            self.lake.upload(f"{self.name}/{COPIES}/{number}", state)
-            return number
+            self.lake.upload(f"{self.name}/{path}", data)
+            return
         # `LocalDisk` would create a private folder, which the VACUUM of another account cannot list.
-        folder = self.lake.root / self.name / COPIES
+        folder = (full := self.lake.root / self.name / path).parent
         if not folder.exists():
             folder.mkdir(exist_ok=True)
             sync_folder(folder.parent)
-        with open(folder / str(number), "xb") as file:
-            file.write(state)
+        with open(full, "xb") as file:
+            file.write(data)
             file.flush()
             os.fsync(file.fileno())
         sync_folder(folder)
-        return number
 
     def _read_state(self, version: int, copy: int | None) -> Any:
         with contextlib.suppress(FileNotFoundError):
@@ -331,8 +355,8 @@ class Table:
         }
 
     def _footer(self, file: DataFile) -> pq.FileMetaData:
-        system = self.lake.system if isinstance(self.lake, RemoteDisk) else None
-        return pq.read_metadata(f"{self.lake.root}/{self.name}/{file.path}", filesystem=system)
+        with self.open(file) as parquet:
+            return parquet.metadata
 
     def _sync(self, version: int) -> None:
         """Flush a commit and its checkpoint to disk, which the deltalake package does not do."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from itertools import accumulate
+from itertools import accumulate, pairwise
 
 import msgspec
 
@@ -12,6 +12,8 @@ MERGED_FILES = 8
 TIERS_BYTES = (2**20, 8 * 2**20, 64 * 2**20)
 """The upper bounds of the size classes. A larger file is never rewritten."""
 AGGREGATE_FILE_ROWS = 50_000
+OPEN_FILE_ROWS = 500
+"""The size of the files with the windows that a small round has changed, which the next one will write again."""
 
 
 class DataFile(msgspec.Struct, frozen=True):
@@ -42,26 +44,20 @@ def to_merge(files: Sequence[DataFile]) -> list[DataFile]:
     return []
 
 
-def to_aggregate(files: Sequence[DataFile], done: int, last: int, rows_max: int) -> tuple[list[DataFile], int]:
-    """Return the files with the batches that follow batch `done`, and the last batch to take from them."""
-    waiting = sorted((one for one in files if one.serials[1] > done), key=lambda one: one.serials[1])
-    for one in waiting:
-        rows_max -= one.rows
-        if rows_max <= 0:
-            last = min(last, one.serials[1])
-            break
-    return [one for one in waiting if one.serials[0] <= last], last
-
-
-def is_full(file: DataFile) -> bool:
-    return file.rows >= AGGREGATE_FILE_ROWS
+def aggregates_to_merge(files: Sequence[DataFile]) -> list[DataFile]:
+    """Return the files with the oldest windows in the first size class that is full, or nothing."""
+    for low, high in pairwise((0, OPEN_FILE_ROWS, AGGREGATE_FILE_ROWS // 10, AGGREGATE_FILE_ROWS // 2)):
+        tier = [one for one in files if low <= one.rows < min(high, AGGREGATE_FILE_ROWS // 2)]
+        if len(tier) >= MERGED_FILES:
+            return sorted(tier, key=lambda one: one.times_us)[:MERGED_FILES]
+    return []
 
 
 def to_correct(files: Sequence[DataFile], starts_us: Sequence[int]) -> list[DataFile]:
-    """Return the files of aggregates that may have one of the windows, and those that have space for new windows."""
+    """Return the files of aggregates that may have one of the windows."""
     starts = sorted(starts_us)
 
     def is_touched(file: DataFile) -> bool:
         return bisect_left(starts, file.times_us[0]) < bisect_left(starts, file.times_us[1] + 1)
 
-    return [one for one in files if not is_full(one) or is_touched(one)]
+    return [one for one in files if is_touched(one)]

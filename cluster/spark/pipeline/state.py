@@ -16,6 +16,7 @@ from cluster.spark.pipeline.files import DataFile
 
 FORMAT = 2
 GAPS_MAX = 20
+CHANGES_MAX = 20
 NO_ID = ""
 """Stands for the ID of a log that has none yet."""
 
@@ -42,8 +43,16 @@ class Erasure(msgspec.Struct, frozen=True):
     until_us: int
 
 
+class Change(msgspec.Struct, frozen=True, array_like=True):
+    """An inclusive range of time in which rows were replaced or deleted. For aggregates, `batch` is their version."""
+
+    batch: int
+    first_us: int
+    last_us: int
+
+
 class State(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a table. A derived table, which has rejected rows or aggregates, uses only the first four fields."""
+    """The state of a table. A derived table, which has rejected rows or aggregates, uses few of the fields."""
 
     format: int = FORMAT
     generation: str
@@ -80,6 +89,13 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """The `row_settings` with which a rebuild has been requested, until it is complete."""
     erased: dict[str, Erasure] = {}
     """The erasures that have been applied, by the name of their file."""
+    changes: list[Change] = []
+    expired_us: int | None = None
+    """The retention has deleted the rows before this time."""
+    stale: list[tuple[int, int]] = []
+    """For aggregates, the inclusive ranges of time whose windows must be computed again."""
+    seam_us: int | None = None
+    """For aggregates, where the present time zone takes over from windows whose rows have expired."""
 
 
 class LogView(NamedTuple):
@@ -102,6 +118,14 @@ class Batch(NamedTuple):
     @property
     def rows(self) -> int:
         return sum(stop - first for first, stop in self.ranges.values())
+
+
+def noted(changes: Sequence[Change], batch: int, ranges: Sequence[tuple[int, int]]) -> list[Change]:
+    """Append changes. Beyond CHANGES_MAX, the oldest become one that covers them all."""
+    found = [*changes, *(Change(batch, *one) for one in ranges)]
+    if old := found[: 1 - CHANGES_MAX]:
+        found[: len(old)] = [Change(old[-1].batch, min(one.first_us for one in old), max(one.last_us for one in old))]
+    return found
 
 
 def upgraded(state: State) -> State:

@@ -1,0 +1,165 @@
+"""The next version of a table of aggregates, in which only the files with changed windows are written again."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from weakref import WeakKeyDictionary
+
+import numpy as np
+import pyarrow as pa
+from msgspec.structs import replace
+
+from cluster.spark.pipeline import files
+from cluster.spark.pipeline.columns import AGGREGATE, START, VERSION
+from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.files import DataFile
+from cluster.spark.pipeline.periods import END_US, Integers
+from cluster.spark.pipeline.scanning import ARROW_TYPES, distinct, integers
+from cluster.spark.pipeline.state import State, noted
+from cluster.spark.pipeline.windows import (
+    NONE,
+    NUMBERS,
+    Series,
+    Windows,
+    aligned,
+    among,
+    blank,
+    complete,
+    differ,
+    union,
+)
+
+CACHED_FILES = 24
+_ORDERED = ("first", "last", "increase", "_first_time", "_last_time", "_resets")
+"""The columns that format 1 lacks. They stay null in a window whose rows were deleted before the upgrade."""
+_SERIES_IN: WeakKeyDictionary[Table, dict[DataFile, Integers]] = WeakKeyDictionary()
+"""Hashes of the series in each file that was read, or every new device would cause a search through all files."""
+
+
+class Draft:
+    def __init__(self, table: Table) -> None:
+        self.table = table
+        self.files = table.files()
+        self.series = Series()
+        self._replaced: list[tuple[int, int]] = []
+        self._cached: dict[DataFile, Windows] = {}
+        known = _SERIES_IN.get(table, {})
+        self._series_in = _SERIES_IN[table] = {one: known[one] for one in self.files if one in known}
+
+    def find(self, wanted: Windows) -> Windows:
+        return union(*(one[among(one, wanted)] for one in map(self._read, self._files_with(wanted))))
+
+    def between(self, low: int, high: int) -> Windows:
+        found = (self._read(one) for one in self.files if one.times_us[0] < high and low <= one.times_us[1])
+        return union(*(one[(low <= one[START]) & (one[START] < high)] for one in found))
+
+    def put(self, windows: Windows, gone: Windows = NONE) -> None:
+        """Store and delete windows, and correct the increase of those that follow them."""
+        touched = union(windows, gone)
+        windows = union(windows, self._neighbours(touched, gone, 1))
+        chain = union(windows, self._neighbours(touched, gone, -1))
+        complete(chain)
+        new, old = chain[among(chain, windows)], aligned(self.find(windows), windows)
+        has_other_values = differ(new, old, ("readings", "min", "max", "sum"))
+        is_changed = has_other_values | differ(new, old, _ORDERED)
+        # A window that only gains columns keeps its version, or an upgrade would publish the whole history again.
+        is_upgraded = is_changed & ~has_other_values & np.isnan(old["first"])
+        new[VERSION] = np.where(is_upgraded, old[VERSION], self.table.version + 1)
+        self._note(union(gone, new[is_upgraded]))
+        if is_changed.any() or len(gone):
+            self._rewrite(new[is_changed], gone)
+
+    def delete(self, before_us: int = END_US, key: str | None = None) -> int:
+        """Delete the windows that start before a time, of one key or of all, and return their number."""
+        count = 0
+        for file in [one for one in self.files if one.times_us[0] < before_us]:
+            names, places = self.series.names(windows := self._read(file))
+            is_gone = np.array([key in (None, one) for one, _ in names], bool)[places] & (windows[START] < before_us)
+            if is_gone.any():
+                count += int(is_gone.sum())
+                self._note(windows[is_gone])
+                self._write(windows[~is_gone], [file])
+        return count
+
+    def commit(self, state: State) -> None:
+        old, new = set(self.table.files()), set(self.files)
+        state = replace(state, changes=noted(state.changes, self.table.version + 1, self._replaced))
+        if old != new or state != self.table.state:
+            self.table.commit(state, list(new - old), list(old - new))
+
+    def _note(self, windows: Windows) -> None:
+        if len(windows):
+            self._replaced.append((int(windows[START].min()), int(windows[START].max())))
+
+    def _files_with(self, windows: Windows) -> list[DataFile]:
+        return files.to_correct(self.files, np.unique(windows[START]).tolist())
+
+    def _neighbours(self, windows: Windows, gone: Windows, side: int) -> Windows:
+        """Return the next (1) or previous (-1) stored window of each window's series, however far away it is."""
+        names, places = self.series.names(windows)
+        hashes, starts = _hashes(names)[places], side * windows[START]
+        found, best = windows.copy(), np.full(len(windows), END_US)
+        for file in sorted(self.files, key=lambda one: side * one.times_us[::side][0]):
+            near, far = (side * one for one in file.times_us[::side])
+            asking = np.flatnonzero((starts < far) & (near < best))
+            if not len(asking) or not np.isin(hashes[asking], self._series_in.get(file, hashes)).any():
+                continue
+            stored = self._read(file)
+            if len(stored := stored[~among(stored, gone)] if len(gone) else stored):
+                at = np.searchsorted(stored["id"], windows["id"][asking] + (side > 0)) - (side < 0)
+                offered = stored.take(at, mode="clip")
+                is_nearer = (starts[asking] < side * offered[START]) & (side * offered[START] < best[asking])
+                is_nearer &= offered["series"] == windows["series"][asking]
+                found[asking[is_nearer]], best[asking[is_nearer]] = offered[is_nearer], side * offered[START][is_nearer]
+        return union(found[best < END_US])
+
+    def _rewrite(self, changed: Windows, gone: Windows) -> None:
+        # The latest windows will probably change again, so they get small files. Devices' clocks differ a little.
+        touched, starts = union(changed, gone), np.unique(changed[START])[-2:].tolist()
+        is_open = np.isin(changed[START], starts)
+        opened = [changed[is_open]]
+        for file in self._files_with(touched):
+            stored = self._read(file)
+            kept = stored[~among(stored, touched)]
+            if len(kept) < len(stored) or (file.rows < files.OPEN_FILE_ROWS // 2 and file.times_us[1] in starts):
+                opened.append(kept[np.isin(kept[START], starts)])
+                self._write(kept[~np.isin(kept[START], starts)], [file])
+        self._write(changed[~is_open])
+        self._write(union(*opened), rows_max=max(files.OPEN_FILE_ROWS, 8 * len(changed), sum(map(len, opened)) // 8))
+        while small := files.aggregates_to_merge([one for one in self.files if one.times_us[1] not in starts]):
+            self._write(union(*map(self._read, small)), small)
+
+    def _read(self, file: DataFile) -> Windows:
+        if file not in self._cached:
+            with self.table.open(file) as parquet:
+                rows = parquet.read(use_threads=False)
+            rows = {
+                name: rows[name].cast(ARROW_TYPES[AGGREGATE[name]]) for name in AGGREGATE.keys() & rows.schema.names
+            }
+            found, places = distinct(pa.table(rows), ("key", "quantity"))
+            names = [(one["key"], one["quantity"]) for one in found]
+            windows = blank(self.series.number(names)[places], integers(rows[START]))
+            for name, kind in NUMBERS.items():
+                column = rows.get(name, pa.nulls(len(windows), pa.float64()))
+                windows[name] = np.asarray(column) if kind == "f8" else integers(column)
+            if len(self._cached) == CACHED_FILES:
+                del self._cached[next(iter(self._cached))]
+            self._cached[file], self._series_in[file] = union(windows), _hashes(names)
+        return self._cached[file]
+
+    def _write(self, windows: Windows, replaced: Sequence[DataFile] = (), rows_max: float = np.inf) -> None:
+        self.files = [one for one in self.files if one not in replaced]
+        count = math.ceil(len(windows) / min(rows_max, files.AGGREGATE_FILE_ROWS))
+        for part in np.array_split(windows.take(np.argsort(windows[START], kind="stable")), count) if count else ():
+            names, places = self.series.names(part)
+            keys, quantities = (pa.array(one, pa.string()).take(places) for one in zip(*names, strict=True))
+            columns, is_unknown = {"key": keys, "quantity": quantities}, np.isnan(part["first"])
+            for name in NUMBERS:
+                columns[name] = pa.array(part[name], ARROW_TYPES[AGGREGATE[name]], is_unknown & (name in _ORDERED))
+            self.files.append(file := self.table.write_arrow(pa.table(columns)))
+            self._series_in[file] = _hashes(names)
+
+
+def _hashes(names: Sequence[tuple[str, str]]) -> Integers:
+    return np.array([hash(one) >> 32 for one in names], np.int32)

@@ -1,0 +1,86 @@
+"""Divides time into the windows of a period, by the local clock. All times are Unix microseconds."""
+
+from __future__ import annotations
+
+import math
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+import numpy as np
+from numpy.typing import NDArray
+
+from cluster.config.pipeline import TableSettings
+from cluster.reading_time import YEAR_1_S
+
+SECOND_US, MINUTE_US, HOUR_US, DAY_US = (seconds * 10**6 for seconds in (1, 60, 3600, 86_400))
+BEGIN_US, END_US = YEAR_1_S * SECOND_US, 253_402_300_800 * SECOND_US
+"""The years 1 to 9999, to which Python's timestamps are limited."""
+
+Integers = NDArray[np.int64]
+
+
+class Grid(NamedTuple):
+    """A window lasts while the local clock stays in one period. An hour that the clock repeats has its own windows."""
+
+    period: str
+    timezone: str
+    stamps: str = "start"
+    seam_us: int = BEGIN_US
+    """The first time that is not in the windows of an earlier grid. A window starts there, however short."""
+
+    def moments(self, times: Integers) -> Integers:
+        """Return what decides each reading's window: with `stamps: end`, the microsecond before its time."""
+        # A reading exactly at the seam stays on the side where the earlier grid has counted it.
+        is_earlier = np.where(times == whole_second(self.seam_us), times < self.seam_us, self.stamps == "end")
+        return np.maximum(np.clip(times, BEGIN_US, END_US - 1) - is_earlier, BEGIN_US)
+
+    def starts(self, moments: Integers) -> Integers:
+        step_us = self._step_us
+        steps, places = np.unique(moments // step_us * step_us, return_inverse=True)
+        found: list[int] = []
+        for before, step in zip([BEGIN_US, *steps.tolist()], steps.tolist(), strict=False):
+            found.append(
+                found[-1] if step - before == step_us and found and self._continues(step) else self.floor(step)
+            )
+        return np.array(found, np.int64)[places]
+
+    def floor(self, moment: int) -> int:
+        return self._border(moment, -self._step_us)
+
+    def ceiling(self, moment: int) -> int:
+        return self._border(moment + self._step_us - 1, self._step_us)
+
+    @property
+    def _length_us(self) -> int:
+        return int(self.period[:-1]) * {"m": MINUTE_US, "h": HOUR_US, "d": DAY_US}[self.period[-1]]
+
+    @property
+    def _step_us(self) -> int:
+        return math.gcd(self._length_us, 15 * MINUTE_US)  # every zone differs from UTC by quarters of an hour
+
+    def _border(self, moment: int, step_us: int) -> int:
+        # Rounding the local time instead would fail where a change of the clock skips or repeats the border.
+        moment = min(max(moment - moment % abs(step_us), BEGIN_US), END_US)
+        while self._continues(moment):
+            moment += step_us
+        return moment
+
+    def _continues(self, moment: int) -> bool:
+        is_fixed = moment in (BEGIN_US, END_US, whole_second(self.seam_us))
+        return not is_fixed and self._label(moment) == self._label(moment - self._step_us)
+
+    def _label(self, moment: int) -> tuple[int, bool]:
+        seconds = min(max(moment, BEGIN_US + DAY_US), END_US - DAY_US) // SECOND_US
+        local = datetime.fromtimestamp(seconds, ZoneInfo(self.timezone))
+        clock_us = moment + (local.utcoffset() or timedelta()) // timedelta(microseconds=1)
+        return clock_us // self._length_us, local.fold == 1 and self._length_us <= HOUR_US
+
+
+def whole_second(time_us: int) -> int:
+    return time_us - time_us % SECOND_US
+
+
+def expiry_us(table: TableSettings, retention_s: float | None, now_s: float) -> int:
+    """Return the local midnight before which a retention has ended."""
+    return BEGIN_US if retention_s is None else Grid("1d", table.timezone).floor(int(now_s - retention_s) * SECOND_US)

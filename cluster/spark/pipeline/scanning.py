@@ -1,0 +1,154 @@
+"""Computes the aggregates of a table's rows in the driver, a slice of time at once, so that memory is bounded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from cluster.config.pipeline import TableSettings
+from cluster.devices import FALLBACKS, device_name
+from cluster.spark.pipeline.columns import BATCH, FIXED, RESCUED, START, TEXT_MAP, TIME
+from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.periods import Grid, Integers
+from cluster.spark.pipeline.quantities import quantities
+from cluster.spark.pipeline.windows import NONE, Series, Windows, blank, merged, run_starts, summarise, union
+
+SLICE_CELLS = 12_000_000
+PART_WINDOWS = 200_000
+ARROW_TYPES = {
+    "string": pa.string(),
+    "double": pa.float64(),
+    "long": pa.int64(),
+    "timestamp": pa.timestamp("us", "UTC"),
+    TEXT_MAP: pa.map_(pa.string(), pa.string()),
+}
+_UNUSED = FIXED.keys() - {TIME, BATCH, RESCUED}
+
+
+@dataclass
+class Scanner:
+    table: Table
+    settings: TableSettings
+    grid: Grid
+    series: Series
+    report_progress: Callable[[], None]
+    rows_read: int = 0
+
+    def scan(self, spans: Sequence[int], after: float = -np.inf, upto: float = np.inf) -> Iterator[tuple[Windows, int]]:
+        """Yield the aggregates in parts, each with the moment up to which the parts are complete.
+
+        Args:
+            spans: The moments to read, in ascending order: a start, its exclusive end, the next start, and so on.
+            after, upto: Only the rows with `after < _batch <= upto` count.
+        """
+        low, unfinished = spans[0], NONE
+        while low < spans[-1]:
+            self.report_progress()
+            rows, low = self._slice(np.maximum(spans, low), after, upto)
+            for part, end in self._summaries(rows, low) if rows else [(NONE, low)]:
+                windows, border = merged(unfinished, part), end if end == spans[-1] else self.grid.floor(end)
+                unfinished = windows[windows[START] >= border]
+                yield windows[windows[START] < border], border
+
+    def _slice(self, spans: Integers, after: float, upto: float) -> tuple[pa.Table | None, int]:
+        """Return the earliest rows, about SLICE_CELLS values at most, and the moment at which they end."""
+        parts, names, cells_max = [], set(), SLICE_CELLS
+        for rows in self._read(spans, after, upto):
+            parts.append(rows)
+            names.update(rows.column_names)
+            if sum(map(len, parts)) * len(names) > cells_max:
+                moments = [self.grid.moments(integers(one[TIME])) for one in parts]
+                end = int(np.quantile(np.concatenate(moments), 0.75, method="lower")) + 1
+                np.minimum(spans, end, out=spans)  # in place, so that `_read` skips the later rows
+                parts = [one.filter(at < end) for one, at in zip(parts, moments, strict=True)]
+                cells_max = max(cells_max, sum(map(len, parts)) * len(names) * 5 // 4)  # equal times cannot be split
+        self.rows_read += sum(map(len, parts))
+        return pa.concat_tables(parts, promote_options="default") if parts else None, int(spans[-1])
+
+    def _read(self, spans: Integers, after: float, upto: float) -> Iterator[pa.Table]:
+        def is_wanted(first_us: int, last_us: int) -> bool:
+            first, last = self.grid.moments(np.array([first_us, last_us]))
+            # Other programs round the maximum down to milliseconds.
+            return bool(np.any(np.maximum(spans[::2], first) < np.minimum(spans[1::2], last + 1000)))
+
+        columns = self.table.columns
+        for file in sorted(self.table.files(), key=lambda one: one.times_us):
+            if file.serials[1] <= after or not is_wanted(*file.times_us):
+                continue
+            with self.table.open(file) as parquet:
+                found = parquet.schema_arrow
+                names = [one for one in found.names if columns.get(one) in ARROW_TYPES and one not in _UNUSED]
+                schema = pa.schema((one, ARROW_TYPES[columns[one]]) for one in names)
+                for group in range(parquet.num_row_groups if TIME in names else 0):
+                    times = parquet.read_row_group(group, [TIME])[TIME].drop_null()
+                    times = integers(times.cast(ARROW_TYPES["timestamp"], safe=False))
+                    if not len(times) or not is_wanted(times.min(), times.max()):
+                        continue
+                    for batch in parquet.iter_batches(SLICE_CELLS // 8 // len(names) + 1, [group], names, False):
+                        rows = pa.table(batch).select(names).cast(schema, safe=False)
+                        numbers = integers(rows[BATCH]) if BATCH in names else 0
+                        inside = np.searchsorted(spans, self.grid.moments(integers(rows[TIME])), "right") % 2 == 1
+                        inside &= rows[TIME].is_valid().to_numpy() & (after < numbers) & (numbers <= upto)
+                        yield rows if inside.all() else rows.filter(inside)
+
+    def _summaries(self, rows: pa.Table, end: int) -> Iterator[tuple[Windows, int]]:
+        times, (names, keys) = integers(rows[TIME]), self._devices(rows)
+        starts = self.grid.starts(self.grid.moments(times))
+        order = np.lexsort((times, keys, starts))
+        times, keys, starts = times[order], keys[order], starts[order]
+        is_first = run_starts(starts, keys)
+        groups, ranks = (
+            np.cumsum(is_first),
+            np.maximum.accumulate(np.arange(len(rows)) * (is_first | run_starts(times))),
+        )
+        # The rows are sorted once for all quantities. A reading is then the complex number (rank, value), where rows
+        # with the same key and time share a rank, because NumPy sorts such nearly ordered pairs in linear time.
+        readings, positions = {}, np.argsort(order)
+        for quantity, places, values in quantities(rows, self.table.state.sources, self.settings):
+            ordered = np.full(len(rows), np.nan)
+            ordered[positions[places]] = values
+            there = ~np.isnan(ordered)
+            readings[quantity] = np.sort(ranks[there] + 1j * ordered[there], kind="stable")
+        borders = np.unique(starts[is_first][:: PART_WINDOWS // (len(readings) + 1) + 1]).tolist()
+        for span in pairwise([*borders, end]):
+            parts = []
+            for quantity, pairs in readings.items():
+                if len(some := pairs[slice(*np.searchsorted(pairs, np.searchsorted(starts, span)))]):
+                    at = some.real.astype(np.int64)
+                    firsts = np.flatnonzero(run_starts(groups[at]))
+                    used, places = np.unique(keys[at[firsts]], return_inverse=True)
+                    series = self.series.number((names[one], quantity) for one in used.tolist())[places]
+                    parts.append(summarise(blank(series, starts[at[firsts]]), firsts, times[at], some.imag))
+            yield union(*parts), span[1]
+
+    def _devices(self, rows: pa.Table) -> tuple[list[str], Integers]:
+        """Return the names of the devices, and each row's index in that list."""
+        keys, fallback, sources = self.settings.keys, self.settings.fallback is not False, self.table.state.sources
+        found, places = distinct(rows, [one for one in rows.column_names if sources.get(one, one) in keys + FALLBACKS])
+        names: dict[str, int] = {}
+        indexes = []
+        for row in found:
+            attributes = {sources.get(column, column): value for column, value in row.items() if value is not None}
+            indexes.append(names.setdefault(device_name(attributes, keys, fallback=fallback) or "", len(names)))
+        return list(names), np.array(indexes)[places]
+
+
+def distinct(rows: pa.Table, columns: Sequence[str]) -> tuple[list[dict[str, Any]], Integers]:
+    """Return the distinct combinations of some columns, and each row's index in that list."""
+    places = np.zeros(len(rows), np.int64)
+    for name in columns:
+        own = integers(pc.dictionary_encode(rows[name].combine_chunks(), "encode").indices)
+        places = integers(pc.dictionary_encode(pa.array(places * len(rows) + own)).indices)
+    examples = np.zeros(places.max(initial=-1) + 1, np.int64)
+    examples[places] = np.arange(len(rows))
+    return rows.select(columns).take(examples).to_pylist() if columns else [{}], places
+
+
+def integers(column: pa.Array | pa.ChunkedArray) -> Integers:
+    return np.asarray(column.cast(pa.int64()).fill_null(0))

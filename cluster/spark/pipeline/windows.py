@@ -1,0 +1,124 @@
+"""The arithmetic of aggregates, on arrays with one element per series and window, sorted by `id`.
+
+A series is a key and a quantity. Its readings are ordered by time and then by value, so that the order of arrival
+decides nothing. A counter's steps within a window add up to `last - first + _resets`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from cluster.folding.windows import RESET_BELOW
+from cluster.spark.pipeline.columns import AGGREGATE, START
+from cluster.spark.pipeline.periods import BEGIN_US, MINUTE_US, Integers
+
+Windows = NDArray[Any]
+Values = NDArray[np.float64]
+
+NUMBERS = {name: "f8" if kind == "double" else "i8" for name, kind in AGGREGATE.items() if kind != "string"}
+_LAYOUT = np.dtype([("id", "i8"), ("series", "i8"), *NUMBERS.items()])
+_REDUCTIONS: dict[str, np.ufunc] = {"min": np.minimum, "max": np.maximum, "sum": np.add}
+NONE = np.zeros(0, _LAYOUT)
+
+
+class Series:
+    """Numbers the series, because arrays of text are slow to sort and to compare."""
+
+    def __init__(self) -> None:
+        self.numbers: dict[tuple[str, str], int] = {}
+
+    def number(self, names: Iterable[tuple[str, str]]) -> Integers:
+        return np.array([self.numbers.setdefault(one, len(self.numbers)) for one in names], np.int64)
+
+    def names(self, windows: Windows) -> tuple[list[tuple[str, str]], Integers]:
+        """Return the distinct series of some windows, and each window's index in that list."""
+        names, (numbers, places) = list(self.numbers), np.unique(windows["series"], return_inverse=True)
+        return [names[one] for one in numbers.tolist()], places
+
+
+def blank(series: Integers, starts: Integers) -> Windows:
+    windows = np.zeros(len(series), _LAYOUT)
+    windows["series"], windows[START], windows["id"] = series, starts, series << 33 | (starts - BEGIN_US) // MINUTE_US
+    return windows
+
+
+def union(*parts: Windows) -> Windows:
+    """Return each window once, from the first part that has it."""
+    windows = np.concatenate([NONE, *parts])
+    return windows.take(np.unique(windows["id"], return_index=True)[1])
+
+
+def among(windows: Windows, others: Windows) -> NDArray[np.bool_]:
+    return np.searchsorted(others["id"], windows["id"]) < np.searchsorted(others["id"], windows["id"], "right")
+
+
+def aligned(windows: Windows, wanted: Windows) -> Windows:
+    """Return the counterpart of each wanted window, which has no readings if there is none."""
+    found = np.zeros(len(wanted), _LAYOUT)
+    found[among(wanted, windows)] = windows[among(windows, wanted)]
+    return found
+
+
+def run_starts(*columns: Integers) -> NDArray[np.bool_]:
+    """Mark the first element, and each one that differs from its predecessor in some column."""
+    return np.asarray(np.any([np.diff(one, prepend=one[:1] - 1) != 0 for one in columns], axis=0))
+
+
+def resets(before: Values, after: Values) -> Values:
+    """Return by how much the rules' `counter_step` exceeds `after - before`."""
+    return np.where(after >= np.minimum(before, RESET_BELOW * before), 0.0, before - np.minimum(after, 0))
+
+
+def summarise(windows: Windows, firsts: Integers, times: Integers, values: Values) -> Windows:
+    """Fill blank windows from ordered readings. `firsts` has the index of each window's first reading."""
+    lasts, lost = np.append(firsts[1:], len(values)) - 1, resets(np.roll(values, 1), values)
+    lost[firsts] = 0
+    windows["readings"], windows["_resets"] = lasts + 1 - firsts, np.add.reduceat(lost, firsts)
+    for name, reduction in _REDUCTIONS.items():
+        windows[name] = reduction.reduceat(values, firsts)
+    for end, places in (("first", firsts), ("last", lasts)):
+        windows[end], windows[f"_{end}_time"] = values[places], times[places]
+    return windows
+
+
+def merged(old: Windows, new: Windows) -> Windows:
+    """Return the aggregates of the readings of both. `_resets` is NaN where they interleave and their order matters."""
+    one, other = old[among(old, new)], new[among(new, old)]
+    both = one.copy()
+    for name, reduction in (_REDUCTIONS | {"readings": np.add, "_resets": np.add}).items():
+        both[name] = reduction(one[name], other[name])
+    is_known = ~np.isnan(one["first"])
+    for end, earlier, later in (("first", other, one), ("last", one, other)):
+        for name in (end, f"_{end}_time"):
+            both[name] = np.where(is_known & _precedes(earlier, end, later, end), other[name], one[name])
+    between = np.where(resets(both["max"], both["min"]) == 0, 0.0, np.nan)
+    for earlier, later in ((one, other), (other, one)):
+        between = np.where(_precedes(earlier, "last", later, "first"), resets(earlier["last"], later["first"]), between)
+    both["_resets"] += between
+    return union(both, old, new)
+
+
+def complete(windows: Windows) -> None:
+    """Set `mean` and `increase`, which includes the step from the preceding element of the same series."""
+    before = np.roll(windows["last"], 1)
+    before = np.where(run_starts(windows["series"]) | np.isnan(before), windows["first"], before)
+    windows["increase"] = resets(before, windows["first"]) + windows["_resets"] - before + windows["last"]
+    windows["mean"] = windows["sum"] / windows["readings"]
+
+
+def differ(one: Windows, other: Windows, names: Iterable[str]) -> NDArray[np.bool_]:
+    """Compare columns, apart from the rounding of sums, which depends on the batches."""
+    found = np.zeros(len(one), bool)
+    for name in names:
+        tolerance = 1e-13 if name in ("sum", "_resets", "increase") else 0
+        found |= ~np.isclose(one[name], other[name], tolerance, 0, equal_nan=True)
+    return found
+
+
+def _precedes(one: Windows, end: str, other: Windows, other_end: str) -> NDArray[np.bool_]:
+    time, other_time = one[f"_{end}_time"], other[f"_{other_end}_time"]
+    return np.where(time == other_time, one[end] <= other[other_end], time < other_time)
