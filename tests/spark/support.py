@@ -72,7 +72,7 @@ class Lake:
         assert_equals_batch_run(self.log, self.settings)
 
 
-MEASURES = ("readings", "mean", "min", "max", "sum")
+MEASURES = ("readings", "mean", "min", "max", "sum", "first", "last", "increase")
 
 
 def query(url, statement):

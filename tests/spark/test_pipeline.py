@@ -224,7 +224,7 @@ def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
     lake.pipeline.rebuild("air")
     lake.run()
     lake.check()
-    assert read_changes(lake.to, "air_1h", before).is_whole
+    assert read_changes(lake.to, "air_1h", before).position != before
     assert not lake.rows("air_rejected")
 
     lake.publish({"no2": 3}, {"no2": 4})

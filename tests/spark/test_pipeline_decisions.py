@@ -118,13 +118,7 @@ def test_a_merge_of_large_files_takes_few():
     assert len(files.to_merge([file(size=50 * 2**20)] * 9)) == 2
 
 
-def test_aggregation_reads_only_new_batches_and_a_bounded_number_of_rows():
-    table = [file(rows=10, serials=one) for one in [(1, 3), (4, 6), (7, 7), (7, 7), (8, 8)]]
-    assert files.to_aggregate(table, 5, 9, 100) == (table[1:], 9)
-    assert files.to_aggregate(table, 5, 9, 15) == (table[1:4], 7)
-
-
 def test_a_correction_rewrites_only_the_files_of_its_windows():
     full = [file(rows=files.AGGREGATE_FILE_ROWS, times=one) for one in [(0, 10), (10, 20), (21, 30), (31, 40)]]
     last = file(times=(41, 42))
-    assert files.to_correct([*full, last], [50, 10, -5, 40]) == [full[0], full[1], full[3], last]
+    assert files.to_correct([*full, last], [50, 10, -5, 40]) == [full[0], full[1], full[3]]

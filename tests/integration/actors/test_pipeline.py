@@ -50,7 +50,7 @@ def test_one_setting_gives_a_table_of_all_readings(tmp_path):
         ("air: {filter: 'no2 >'}", "pipeline.tables.air.filter: "),
         ("air: {filter: 'no2 > 1 then every 1h'}", "pipeline.tables.air.filter: "),
         ("air: {expect: {low: no2 < $limit}}", "pipeline.tables.air.expect.low: needs a plain filter"),
-        ("air: {every: [5m]}", "allowed are 1d, 1h"),
+        ("air: {every: [7m]}", "15m, 1d, 1h"),
         ("air: {publish: true}", "pipeline.tables.air.publish: publishes the aggregates"),
         ("air: {timezone: Madrid}", "not in the time zone database"),
         ("air_1h:", "pipeline.tables.air_1h: names that end in"),
@@ -130,7 +130,7 @@ def test_postgresql_gets_any_text_and_whole_transactions_and_the_dashboard_reads
             if fails:
                 raise OSError("the storage has failed")
 
-        changes = SimpleNamespace(position=position, is_whole=is_whole, batches=batches)
+        changes = SimpleNamespace(position=position, is_whole=is_whole, batches=batches, replaced_us=None)
         monkeypatch.setattr(postgres, "read_changes", lambda *_: changes)
         monkeypatch.setattr(postgres, "table_id", lambda *_: table_id)
         copy = postgres.PostgresCopy(config_from({"pipeline": {"to": "/lake", "postgres": {"url": store_url}}}))
