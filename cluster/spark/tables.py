@@ -25,7 +25,7 @@ def read_table(spark: SparkSession, path: str | Path, *, version: int | None = N
     from deltalake import DeltaTable
     from deltalake.exceptions import DeltaError
 
-    from cluster.spark.pipeline.delta import unreadable_features
+    from cluster.spark.pipeline.features import unreadable_features
 
     storage = SparkStorage(spark, open_disk(path))
     uri, options = delta_location(storage.disk, "")
