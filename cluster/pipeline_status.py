@@ -34,8 +34,8 @@ class TableStatus(msgspec.Struct, kw_only=True):
     """The time until retention deletes the oldest unread row. None if nothing is unread, or nothing expires."""
     aggregates_lag_s: float = 0.0
     """How long ago the oldest commit was made that the aggregates do not include yet. 0 if they are up to date."""
-    task: Literal["", "erasing", "rebuilding"] = ""
-    """The work that the table has to finish before it loads more rows."""
+    task: Literal["", "erasing", "rebuilding", "aggregating"] = ""
+    """Unfinished work on old rows. The table loads no new ones while it is erasing or rebuilding."""
     error: str = ""
     """Why the last round failed for this table, or "" if it succeeded."""
 

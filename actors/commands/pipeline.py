@@ -1,9 +1,10 @@
-"""`kittiwake pipeline`: runs the Spark pipeline, shows its tables, and rebuilds one."""
+"""`kittiwake pipeline`: runs the Spark pipeline, shows its tables, rebuilds one, and erases a device."""
 
 from __future__ import annotations
 
 import json
 import time
+from functools import partial
 
 import click
 import msgspec
@@ -15,14 +16,15 @@ from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.text_table import table
 from cluster.config import Config
+from cluster.config.pipeline import REJECTED_SUFFIX
 from cluster.errors import KittiwakeError
 from cluster.health import faults_of, pipeline_flows, verdict_lines
 from cluster.helpers.quantities import duration_text
-from cluster.pipeline_status import PipelineReport
+from cluster.pipeline_status import PipelineReport, TableStatus
 
 POLL_S = 1.0
 FAILING_S = 10.0
-"""A rebuild gives up on a table that fails for this long. The round that the rebuild interrupts fails once."""
+"""A command gives up on a table whose round fails this long after the request. A reload has arrived by then."""
 
 
 @click.group(short_help="Run, show and rebuild the tables of the Spark pipeline.")
@@ -112,6 +114,7 @@ def _lines(report: PipelineReport) -> list[str]:
     return [
         f"the pipeline {'has' if report.state == 'failed' else 'is'} {report.state}" + f": {detail}" * bool(detail),
         table(rows),
+        *(f"table {one.name} is {one.task}" for one in report.tables if one.task),
         *(f"{one.table} to {one.to}: {one.error or ('sending' if one.lag_s else 'ok')}" for one in report.exports),
     ]
 
@@ -120,12 +123,14 @@ def _duration(seconds: float | None) -> str:
     return duration_text(max(seconds, 0)) if seconds else "-"
 
 
-@pipeline.command(short_help="Build a table again from the matched output.")
+@pipeline.command(short_help="Apply the current settings to a table's old rows.")
 @click.argument("name", metavar="TABLE")
 @cluster_option
-@click.option("--discard-history", is_flag=True, help="Also if TABLE has readings that the output no longer has.")
+@click.option("--discard-history", is_flag=True, help="Empty TABLE, and load only what the matched output still has.")
 def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
-    """Empty TABLE, and build it and its aggregates again from the matched output, with the current settings.
+    """Build TABLE and its aggregates again with the current settings, from its own rows and its rejected rows.
+
+    A changed filter applies to the readings that the matched output still has.
 
     A running pipeline does the work, and this command shows its progress. After editing the table's settings, run
     `kittiwake reload` first. If no pipeline runs, this command starts Spark itself.
@@ -133,27 +138,101 @@ def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
     \b
     kittiwake pipeline rebuild air
     """
-    from actors.pipeline.loader import RETRY_S, describe, without_token
+    from actors.pipeline.places import log_of, settings_of
+    from cluster.spark.pipeline.rebuilding import request_rebuild
+
+    config = chosen_config(config_path)
+    request_rebuild(log_of(config), settings_of(config), name, discard_history=discard_history)
+    done = "was emptied" if discard_history else "will be rebuilt"
+    click.echo(f"table {name} {done}; after Ctrl-C, the pipeline continues the rebuild", err=True)
+    found = _finish(config, name)
+    click.echo(f"table {name} has {found.rows:,} rows, {found.rescued:,} rescued values, {found.rejected:,} rejected")
+
+
+@pipeline.command(short_help="Delete a device's readings and aggregates.")
+@click.argument("device")
+@cluster_option
+@click.option("--key", "keys", multiple=True, help="An attribute that names DEVICE. The default is the tables' key.")
+def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
+    """Delete the readings that DEVICE has sent until now from all tables, their aggregates and PostgreSQL.
+
+    DEVICE is the name in the aggregates' column `key`. This cannot be undone, not even by a rebuild. The command ends
+    with a list of the places where copies remain. If no pipeline runs, it starts Spark itself.
+
+    \b
+    kittiwake pipeline erase anna
+    """
+    from actors.pipeline.places import settings_of
+    from cluster.output.disk import open_disk
+    from cluster.spark.pipeline import delta, erasing, state
+
+    config = chosen_config(config_path)
+    settings, failures = settings_of(config), []
+    first, *others = [keys] if keys else {one.keys for one in settings.tables.values()}
+    if others or not device:
+        raise CommandFailure("the tables have different keys; choose one with --key" if device else "DEVICE is empty")
+    lake = open_disk(settings.to)
+    request = erasing.request_erasure(lake, state.Erasure(device, first, time.time_ns() // 1000))
+    click.echo(f"erasing {device}; after Ctrl-C, the pipeline continues", err=True)
+    tables, copies, unhandled = partial(delta.Table, lake), [], {one for one in lake.names("") if one[0] not in "_."}
+    for name in settings.tables:
+        try:
+            _finish(config, name)
+            derived = erasing.aggregates_of(tables, name)
+            family = [one for one in (tables(name), tables(name + REJECTED_SUFFIX), *derived) if one.refresh()]
+            count = family[0].state.erased[request].rows if family and request in family[0].state.erased else 0
+            click.echo(f"table {name}: erased {count:,} rows")
+            unhandled -= {one.name for one in family}
+            for one in family:
+                kept = one.delta.metadata().configuration.get(delta.RETENTIONS[0], "1 week").removeprefix("interval ")
+                copies.append(f"old versions of {one.name}: {kept} and 10 minutes, if the pipeline runs")
+            for one in derived if settings.postgres else ():
+                from actors.pipeline.postgres import PostgresCopy
+
+                PostgresCopy(config).send(one.name)
+                click.echo(f"{one.name} in PostgreSQL is up to date")
+        except (CommandFailure, KittiwakeError) as error:
+            failures.append(f"table {name}: {error}")
+    age_s = config.output.retention_age_s
+    copies += [
+        "files that other programs wrote into these tables: until you run VACUUM",
+        *(f"{one}, in the lake and in PostgreSQL: not erased" for one in sorted(unhandled)),
+        "the matched output: " + (f"up to {duration_text(age_s * 1.25)}" if age_s else "no limit of age is set"),
+        "retained messages, queues of sessions, the web page's history: until they are replaced, delivered or expire",
+        "backups, sinks, linked brokers, subscribers, versions of an S3 bucket: until you delete them there",
+        f"its name, in {erasing.ERASED}/ and the tables' state: always, to keep these readings out",
+    ]
+    click.echo("\n  ".join(["later readings of the device are loaded as usual; copies may remain in", *copies]))
+    if failures:
+        raise CommandFailure(f"{'; '.join(failures)}; the pipeline completes the erasure when that is fixed")
+
+
+def _finish(config: Config, name: str) -> TableStatus:
+    """Wait until a table has finished its tasks and has caught up. Run the rounds here if no pipeline does."""
+    from actors.pipeline.loader import describe, without_token
     from actors.pipeline.places import log_of, settings_of, table_statuses
     from cluster.spark.pipeline import rounds
 
-    config = chosen_config(config_path)
     settings = settings_of(config)
-    rounds.rebuild(log_of(config), settings, name, discard_history=discard_history)
     config = replace(config, pipeline=replace(settings, tables={name: settings.tables[name]}))
-    click.echo(f"table {name} was emptied; after Ctrl-C, the pipeline continues the rebuild", err=True)
     begun_s, loaded_s, shown, own = time.time(), None, "", None
     while True:
         # New readings may keep arriving, so each stage only has to pass the moment at which it began.
         (found,), now_s = table_statuses(config), time.time()
-        loaded_s = loaded_s or (now_s if not found.lag_rows or found.lag_s < now_s - begun_s else None)
-        if loaded_s and found.aggregates_lag_s <= now_s - loaded_s:
-            break
-        if shown != (shown := f"table {name}: {found.rows:,} rows; {found.lag_rows:,} rows of the output are unread"):
+        if found.error and found.task != "erasing":
+            raise CommandFailure(found.error)
+        if not found.task and (not found.lag_rows or found.lag_s < now_s - begun_s):
+            loaded_s = loaded_s or now_s
+            if found.aggregates_lag_s <= now_s - loaded_s:
+                return found
+        progress = found.task or f"{found.rows:,} rows; {found.lag_rows:,} rows of the output are unread"
+        if shown != (shown := f"table {name}: {progress}"):
             click.echo(shown, err=True)
         report = _reported(config)
         if report is not None and report.state in ("starting", "running") and _has_table(report, name):
-            if report.failing_s.get(name, 0) >= FAILING_S and now_s - begun_s >= FAILING_S + RETRY_S[1]:
+            # During a long round, the report still has the error of the round before.
+            is_recent = report.time_s - report.round_at_s <= now_s - begun_s - FAILING_S
+            if is_recent and report.failing_s.get(name, 0) >= FAILING_S:
                 raise CommandFailure(next(one.error for one in report.tables if one.name == name))
             time.sleep(POLL_S)
             continue
@@ -167,7 +246,6 @@ def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
             own = rounds.Pipeline(spark, log_of(config), settings_of(config), lambda step: click.echo(step, err=True))
         if error := own.run_round()[0].error:
             raise CommandFailure(without_token(error))
-    click.echo(f"table {name} has {found.rows:,} rows, {found.rescued:,} rescued values, {found.rejected:,} rejected")
 
 
 def _has_table(report: PipelineReport, name: str) -> bool:

@@ -107,7 +107,7 @@ class Loader:
                 self._pause_after_failure()
                 continue
             self._failures.accepted(1)
-            if not any(one.lag_rows or one.aggregates_lag_s for one in statuses if not one.error):
+            if not any(one.lag_rows or one.aggregates_lag_s or one.task for one in statuses if not one.error):
                 pause_s = max(begun_s + settings.interval_s - time.monotonic(), 0)
                 self._active_s += pause_s  # waiting for the next round is no hang
                 time.sleep(pause_s)
@@ -122,7 +122,7 @@ class Loader:
             one.name: self._failing_since_s.get(one.name, begun_s) for one in statuses if one.error
         }
         has_worked = bool(self._report.progress) or statuses != self._report.tables
-        self._report.tables = statuses
+        self._report.tables, self._report.round_at_s = statuses, time.time() - (time.monotonic() - begun_s)
         self._step("")
         if has_worked:
             self._changed()

@@ -84,6 +84,7 @@ class Table:
         self.columns: Columns = {}
         self._state: State | None = None
         self._delta: DeltaTable | None = None
+        self.has_copy = False
         self._own_version = -1
         self._fields: dict[str, dict[str, Any]] = {}
         self._files: list[DataFile] | None = None
@@ -122,13 +123,13 @@ class Table:
         saved = delta.transaction_version(APPLICATION)
         if saved is None:
             raise SparkError(f"{uri} is another program's Delta table; move it, or give this table another name")
-        state = self._read_state(saved, delta.transaction_version(COPIES))
+        state = self._read_state(saved, copy := delta.transaction_version(COPIES))
         if state["format"] > FORMAT:
             raise SparkError(f"{uri}: {newer_format(state['format'], FORMAT)}")
         self._delta, self._unsupported = delta, unwritable_features(delta)
         self._read_schema()
         self._state = upgraded(msgspec.convert(state, State, str_keys=True))
-        self.version, self._own_version = delta.version(), saved
+        self.version, self._own_version, self.has_copy = delta.version(), saved, copy is not None
         return True
 
     def is_latest(self) -> bool:
@@ -168,8 +169,7 @@ class Table:
         except (FileNotFoundError, DeltaError):  # the log has been cleaned up
             return [_ANY]
         old, new = ({(one.path, one.times_us) for one in files} for files in (before, self.files()))
-        # Other programs round the maximum down to milliseconds.
-        return sorted({(low, min(high + 999, _ANY[1])) for _, (low, high) in old ^ new})
+        return sorted({times_us for _, times_us in old ^ new})
 
     def columns_in(self, files: Sequence[DataFile]) -> Columns:
         """Return the built-in columns and those that one of the files has."""
@@ -256,7 +256,7 @@ class Table:
             wanted |= dict.fromkeys(RETENTIONS, f"interval {retention_s:.0f} seconds")
         if changed := dict(wanted.items() - present.items()):
             self._commit(self.state, lambda how: self.delta.alter.set_table_properties(changed, **how))
-        elif self.delta.transaction_version(COPIES) is None:
+        elif not self.has_copy:
             self.commit(self.state, [])
 
     def commit(
@@ -314,7 +314,7 @@ class Table:
             self.refresh(version)
         else:
             self.delta.load_as_version(version)
-            self._state, self.version, self._own_version = state, version, version
+            self._state, self.version, self._own_version, self.has_copy = state, version, version, True
 
     def _write_copy(self, version: int, state: bytes) -> int:
         number = version << _RANDOM_BITS | secrets.randbits(_RANDOM_BITS)
@@ -423,7 +423,10 @@ def _listed(delta: DeltaTable, columns: Columns) -> list[DataFile]:
 
     paths = map(unquote, actions["path"].to_pylist())
     numbers = (actions[one].fill_null(0).to_pylist() for one in ("size_bytes", "num_records", "modification_time"))
-    return list(map(DataFile, paths, *numbers, *map(ranges, _ranged(columns))))
+    times_us, serials = map(ranges, _ranged(columns))
+    if BATCH in columns:  # other programs round the maximum down to milliseconds
+        times_us = [(low, min(high + 999, _ANY[1])) for low, high in times_us]
+    return list(map(DataFile, paths, *numbers, times_us, serials))
 
 
 def _range(footer: pq.FileMetaData, place: int) -> tuple[tuple[int, int], int]:

@@ -9,7 +9,7 @@ from itertools import accumulate, pairwise
 import msgspec
 
 MERGED_FILES = 8
-TIERS_BYTES = (2**20, 8 * 2**20, 64 * 2**20)
+TIERS_BYTES = (2**16, 2**20, 8 * 2**20, 64 * 2**20)
 """The upper bounds of the size classes. A larger file is never rewritten."""
 AGGREGATE_FILE_ROWS = 50_000
 OPEN_FILE_ROWS = 500
@@ -28,6 +28,10 @@ class DataFile(msgspec.Struct, frozen=True):
     """The range of the column that grows with each commit: `_batch`, or `version` for aggregates."""
     nulls: tuple[int, int] = (0, 0)
     """The number of nulls in these two columns of a new file. Only the rows of other programs have any."""
+
+
+def rows_in(files: Sequence[DataFile]) -> int:
+    return sum(one.rows for one in files)
 
 
 def to_merge(files: Sequence[DataFile]) -> list[DataFile]:

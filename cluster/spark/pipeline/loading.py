@@ -14,8 +14,6 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 
-import pyarrow as pa
-import pyarrow.parquet as pq
 from msgspec.structs import replace
 from pyspark.sql import DataFrame, SparkSession
 
@@ -29,7 +27,7 @@ from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Co
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.derived import strictly
 from cluster.spark.pipeline.erasing import without_erased
-from cluster.spark.pipeline.files import DataFile
+from cluster.spark.pipeline.files import DataFile, rows_in
 from cluster.spark.pipeline.state import Batch, State, next_batch, position
 from cluster.spark.pipeline.status import view_of
 from cluster.spark.pipeline.typed import Converter, shape_of
@@ -128,8 +126,8 @@ class BatchLoader:
             def write(layout: Layout, shape: Shape, is_trial: bool) -> tuple[list[DataFile], Counter[str]]:
                 # Coalescing any earlier would make Spark copy every row's maps.
                 typed = converter.typed_rows(accepted, layout, shape, number, is_trial=is_trial).coalesce(tasks)
-                written = table.write(storage, typed)
-                return [one for one, _ in written], _rescued_in(table, written)
+                written = [one for one, _ in table.write(storage, typed)]
+                return written, rescued_in(table, written)
 
             layout = known = converter.layout(columns, state.sources)
             is_complete, earlier = shape is not None, self._shapes.setdefault(table.name, {})
@@ -152,14 +150,14 @@ class BatchLoader:
                     self._general_batches[table.name] = number + GENERAL_BATCHES
                 if is_new or is_trial:
                     files, rescued = write(layout, exact, False)
-            if failed is not None and _rows(files) < count:
+            if failed is not None and rows_in(files) < count:
                 failed = converter.rejected_rows(failed, number).coalesce(tasks)
                 rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, failed)]
-            if others is not None and _rows(files + rejected) < count:
+            if others is not None and rows_in(files + rejected) < count:
                 state = replace(state, not_readings=state.not_readings + others.coalesce(tasks).count())
         if files or rejected:
-            state = replace(_with_rescued(state, rescued), batch=number, rows=state.rows + _rows(files))
-            state = replace(state, rejected=state.rejected + _rows(rejected), rejected_files=rejected)
+            state = replace(with_rescued(state, rescued), batch=number, rows=state.rows + rows_in(files))
+            state = replace(state, rejected=state.rejected + rows_in(rejected), rejected_files=rejected)
         return replace(state, sources=layout.sources), layout.columns, files
 
     def _limit_decoded_rows(self, log: Log, batch: Batch) -> None:
@@ -191,11 +189,7 @@ def _remember(earlier: Shape, shape: Shape, names: set[str]) -> bool:
     return bool(new)
 
 
-def _rows(files: list[DataFile]) -> int:
-    return sum(one.rows for one in files)
-
-
-def _with_rescued(state: State, rescued: Counter[str]) -> State:
+def with_rescued(state: State, rescued: Counter[str]) -> State:
     values = dict(state.rescued_values)
     for name, count in rescued.items():
         values[name[:NAME_MAX]] = values.pop(name[:NAME_MAX], 0) + count
@@ -205,14 +199,13 @@ def _with_rescued(state: State, rescued: Counter[str]) -> State:
     )
 
 
-def _rescued_in(table: Table, written: list[tuple[DataFile, pq.FileMetaData]]) -> Counter[str]:
+def rescued_in(table: Table, files: list[DataFile]) -> Counter[str]:
     """Count the rescued values by attribute, in the files that may have some. Very long names have no statistics."""
     counts = Counter[str]()
-    for file, footer in written:
-        place = next(one for one in range(footer.num_columns) if footer.schema.column(one).max_repetition_level)
-        names = (footer.row_group(one).column(place) for one in range(footer.num_row_groups))
+    for opened in map(table.open, files):
+        footer, places = opened.metadata, [at for at, one in enumerate(opened.reader.column_paths) if one[0] == RESCUED]
+        names = (footer.row_group(one).column(at) for one in range(footer.num_row_groups) for at in places[:1])
         if any(one.statistics is None or one.statistics.null_count != one.num_values for one in names):
-            opened = pq.ParquetFile(pa.BufferReader(table.lake.read(f"{table.name}/{file.path}")))
             for rows in opened.iter_batches(1024, columns=[RESCUED], use_threads=False):
                 counts.update({one["values"]: one["counts"] for one in rows[RESCUED].keys.value_counts().to_pylist()})
     return counts

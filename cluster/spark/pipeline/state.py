@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -9,7 +10,6 @@ import msgspec
 
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
-from cluster.language.text import tree_of_text
 from cluster.output.manifest import Lost
 from cluster.output.reader import SlotRange
 from cluster.spark.pipeline.files import DataFile
@@ -41,6 +41,8 @@ class Erasure(msgspec.Struct, frozen=True):
     keys: tuple[str, ...]
     """The attributes that name the device."""
     until_us: int
+    rows: int = 0
+    """In a table's state, how many of its rows and rejected rows were deleted."""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
@@ -56,15 +58,13 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
 
     format: int = FORMAT
     generation: str
-    """A random ID, which changes whenever the table is emptied."""
+    """A random ID, which changes whenever the table is rebuilt. It is empty if the state has been lost."""
     definition: dict[str, str]
     """The settings that decide the table's content. For a derived table, also the generation of its source."""
     batch: int = 0
     """The number of the last batch of rows that the table includes."""
     positions: dict[str, Offsets] = {}
     """The next offset of each slot, by the ID of every log that the table has read. The latest log is last."""
-    origin: Offsets = {}
-    """The offsets at which the table started."""
     rows: int = 0
     rescued: int = 0
     rescued_values: dict[str, int] = {}
@@ -80,7 +80,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     gaps: list[Gap] = []
     """The latest GAPS_MAX gaps."""
     is_counted: bool = True
-    """False if rows have been changed or deleted since `rows`, `rescued` and `rejected` were counted."""
+    """False if rows have been changed or deleted since `rows` and `rescued` were counted."""
     is_released: bool = False
     """Whether the table was created in format 1, whose defaults it keeps."""
     selections: list[Selection] = []
@@ -132,27 +132,36 @@ def upgraded(state: State) -> State:
     if state.format == FORMAT:
         return state
     selections = [(state.definition["filter"], True)] if "filter" in state.definition else []
-    return msgspec.structs.replace(state, format=FORMAT, is_released=True, selections=selections)
+    return msgspec.structs.replace(state, format=FORMAT, is_released=True, is_counted=False, selections=selections)
+
+
+def with_changes(state: State, ranges: Sequence[tuple[int, int]]) -> State:
+    """Record that rows in these ranges of time have changed. The last batch's rejected files must be committed."""
+    changes = noted(state.changes, state.batch + 1, ranges)
+    return msgspec.structs.replace(state, batch=state.batch + 1, changes=changes, rejected_files=[], is_counted=False)
 
 
 def definition_of(table: TableSettings) -> dict[str, str]:
-    return {"key": table.key, "time": table.time} | {".".join(path): text for path, text in table.filters.items()}
+    return {"key": ", ".join(table.keys), "time": table.time}
+
+
+def selection_of(table: TableSettings) -> Selection:
+    return table.selection, table.messages == "all"
+
+
+def row_settings(table: TableSettings) -> str:
+    """Return the settings that a rebuild applies to old rows, as text."""
+    return repr((definition_of(table), table.filters, table.messages, table.columns, table.derive))
 
 
 def changed_settings(state: State, table: TableSettings) -> list[str]:
-    """Return the settings that differ from those with which the table was built, except in a filter's spacing."""
-
-    def meanings(definition: Mapping[str, str]) -> dict[str, object]:
-        return {name: text if name in ("key", "time") else tree_of_text(text) for name, text in definition.items()}
-
-    old, new = meanings(state.definition), meanings(definition_of(table))
-    return sorted(name for name in old | new if old.get(name) != new.get(name))
+    """Return the settings that cannot change without a rebuild, and have changed."""
+    return [name for name, text in definition_of(table).items() if state.definition.get(name, text) != text]
 
 
-def first_state(table: TableSettings, log: LogView, generation: str) -> State:
-    origin = {slot: there.first for slot, there in log.slots.items()}
-    positions = {min(log.ids, default=NO_ID): origin}
-    return State(generation=generation, definition=definition_of(table), positions=positions, origin=origin)
+def first_state(table: TableSettings, log: LogView) -> State:
+    positions = {min(log.ids, default=NO_ID): {slot: there.first for slot, there in log.slots.items()}}
+    return State(generation=secrets.token_hex(8), definition=definition_of(table), positions=positions)
 
 
 def position(state: State, log: LogView) -> tuple[str, Offsets]:
@@ -214,12 +223,3 @@ def next_batch(state: State, log: LogView, rows_max: int, now_s: float) -> Batch
         gaps=[*state.gaps, *gaps][-GAPS_MAX:],
     )
     return Batch(ranges, gaps, changed)
-
-
-def has_history(state: State, log: LogView) -> bool:
-    """Return whether the table may have rows that the log no longer has."""
-    _, offsets = position(state, log)
-    has_other_log = list(state.positions.values()) != [offsets]
-    firsts = {slot: there.first for slot, there in log.slots.items()}
-    has_expired = any(min(at, firsts.get(slot, at)) > state.origin.get(slot, 0) for slot, at in offsets.items())
-    return state.rows + state.rejected > 0 and (has_other_log or has_expired)

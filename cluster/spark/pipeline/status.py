@@ -7,19 +7,20 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster.config.pipeline import PipelineSettings, TableSettings, aggregate_name
-from cluster.errors import SparkError
+from cluster.errors import KittiwakeError, SparkError
 from cluster.output.disk import open_disk
 from cluster.output.identity import shared_ends
 from cluster.output.reader import Log
 from cluster.pipeline_status import TableStatus
-from cluster.spark.pipeline.aggregates import aggregate_definition
+from cluster.spark.pipeline.aggregates import is_current
 from cluster.spark.pipeline.columns import clashing
 from cluster.spark.pipeline.delta import Table
-from cluster.spark.pipeline.state import LogView, State, changed_settings, first_state, unread
+from cluster.spark.pipeline.erasing import pending_erasures
+from cluster.spark.pipeline.state import LogView, State, changed_settings, first_state, row_settings, unread
 
 
 def read_status(log: Log, settings: PipelineSettings, retention_age_s: float | None = None) -> list[TableStatus]:
-    """Return the status of each table. `error` says only whether the table's settings require a rebuild."""
+    """Return the status of each table. `error` has only the causes that show without a round."""
     tables = partial(Table, open_disk(settings.to))
     return [table_status(log, tables, name, table, retention_age_s) for name, table in settings.tables.items()]
 
@@ -27,9 +28,25 @@ def read_status(log: Log, settings: PipelineSettings, retention_age_s: float | N
 def table_status(
     log: Log, tables: Callable[[str], Table], name: str, settings: TableSettings, retention_age_s: float | None
 ) -> TableStatus:
-    table, now_s = tables(name), time.time()
-    state = table.state if table.refresh() else first_state(settings, view_of(log), "")
-    status = TableStatus(name=name, rows=state.rows, rescued=state.rescued, rejected=state.rejected)
+    status = TableStatus(name=name)
+    try:
+        _fill(status, log, tables, settings, retention_age_s)
+    except Exception as error:  # deltalake and pyarrow have no common base class
+        status.error = reason_of(error)
+    return status
+
+
+def _fill(
+    status: TableStatus,
+    log: Log,
+    tables: Callable[[str], Table],
+    settings: TableSettings,
+    retention_age_s: float | None,
+) -> None:
+    table, now_s = tables(status.name), time.time()
+    state = table.state if table.refresh() else first_state(settings, view_of(log))
+    for count in ("rows", "rescued", "rescued_values", "rescued_attributes", "not_readings", "rejected"):
+        setattr(status, count, getattr(state, count))
     if state.gaps:
         status.gaps, status.last_gap_at_s = state.gap_rows, state.gaps[-1].found_s
     waiting = unread(state, view_of(log, state))
@@ -45,27 +62,44 @@ def table_status(
         if retention_age_s is not None:
             status.overtaken_in_s = min(one.time_last_us for one, _ in segments) / 1e6 + retention_age_s - now_s
     if not table.exists:
-        return status
+        return
+    status.task = "erasing" if pending_erasures(table) else "rebuilding" if state.rebuild else ""
+    table.check()
     for period in settings.every:
-        derived = tables(aggregate_name(name, period))
-        is_current = derived.refresh() and derived.state.definition == aggregate_definition(state, settings, period)
-        if (done := derived.state.batch if is_current else 0) < state.batch:
-            ages_s = (now_s - one.written_ms / 1000 for one in table.files() if one.serials[1] > done)
+        derived = tables(aggregate_name(table.name, period))
+        if not (derived.refresh() and is_current(table, derived, settings_for(table, settings))):
+            done = derived.state.batch if derived.exists else 0
+            ages_s = [now_s - one.written_ms / 1000 for one in table.files() if one.serials[1] > done]
             status.aggregates_lag_s = max([status.aggregates_lag_s, *ages_s])
-    try:
-        check_definition(table, settings)
-    except SparkError as error:
-        status.error = str(error)
-    return status
+            is_derived = derived.exists and derived.state.definition.get("source") == state.generation
+            if not is_derived or derived.state.stale or any(one.batch > done for one in state.changes):
+                status.task = status.task or "aggregating"
+    check_definition(table, settings)
+
+
+def settings_for(table: Table, settings: TableSettings) -> TableSettings:
+    return settings.as_released() if table.state.is_released else settings
 
 
 def check_definition(table: Table, settings: TableSettings) -> None:
-    """Raise SparkError if the table's rows were built with other settings."""
-    if changed := changed_settings(table.state, settings) or clashing(table.columns, settings):
+    """Raise SparkError if the table's rows were built, or are to be rebuilt, with other settings."""
+    state, command = table.state, f"`kittiwake pipeline rebuild {table.name}`"
+    if state.rebuild and state.rebuild != row_settings(settings):
+        raise SparkError(f"a rebuild was requested with other settings; run `kittiwake reload`, and then {command}")
+    changed = changed_settings(state, settings) or clashing(table.columns, settings, state.sources)
+    if changed and not state.rebuild:
         raise SparkError(
-            f"table {table.name} was built with other settings for {', '.join(changed)}; restore them, give the table "
-            f"a new name, or run `kittiwake pipeline rebuild {table.name}`"
+            f"table {table.name} was built with other settings for {', '.join(changed)}; restore them, or run "
+            f"{command}, which keeps its rows"
         )
+
+
+def reason_of(error: Exception) -> str:
+    """Return an error's message without the Java stack trace."""
+    if isinstance(error, KittiwakeError):
+        return str(error)
+    lines = [line for line in str(error).splitlines() if line.strip()][:2]
+    return f"{type(error).__name__}: {' '.join(lines)}"[:1000]
 
 
 def view_of(log: Log, state: State | None = None) -> LogView:

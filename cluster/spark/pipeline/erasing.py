@@ -1,0 +1,82 @@
+"""Erases a device's readings from the tables, and keeps them out of later batches.
+
+Each request is a file beside the tables, so that it also reaches a table that is stopped, emptied or created later.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Callable, Iterable, Iterator
+
+import msgspec
+from msgspec.structs import replace
+from pyspark.sql import Column, DataFrame, SparkSession
+from pyspark.sql import functions as F
+
+from cluster.config.pipeline import PERIODS, REJECTED_SUFFIX, aggregate_name
+from cluster.output.disk import Disk, write_whole
+from cluster.spark.attributes import any_of
+from cluster.spark.devices import device_name
+from cluster.spark.pipeline import aggregates
+from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.restoring import KEPT, restored, restored_rejected
+from cluster.spark.pipeline.state import Erasure, State, with_changes
+from cluster.spark.pipeline.tuning import tune
+from cluster.spark.storage import SparkStorage
+
+ERASED = "_erased"
+
+
+def request_erasure(lake: Disk, erasure: Erasure) -> str:
+    """Store a request, and return the name under which each table's state lists it once it is done."""
+    name = f"{erasure.until_us}-{secrets.token_hex(4)}.json"
+    write_whole(lake, ERASED, name, msgspec.json.encode(erasure))
+    return name
+
+
+def pending_erasures(table: Table) -> list[str]:
+    return [name for name in table.lake.names(ERASED) if name[0].isdigit() and name not in table.state.erased]
+
+
+def without_erased(rows: DataFrame, state: State) -> DataFrame:
+    return rows.where(~_is_erased(state.erased.values())) if state.erased else rows
+
+
+def aggregates_of(tables: Callable[[str], Table], name: str) -> list[Table]:
+    """Return all aggregates of a table, also those that `every` no longer lists."""
+    found = (tables(aggregate_name(name, period)) for period in PERIODS)
+    return [one for one in found if one.refresh() and "key" not in one.state.definition]
+
+
+def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, request: str) -> Iterator[int]:
+    """Apply a request one file at a time, and yield the number of rows read. After a kill, it can be repeated."""
+    erasure = msgspec.json.decode(table.lake.read(f"{ERASED}/{request}"), type=Erasure)
+    if table.state.definition["key"] == ", ".join(erasure.keys):
+        for target in aggregates_of(tables, table.name):
+            aggregates.erase(target, erasure.device)
+    rejected, count = tables(table.name + REJECTED_SUFFIX), 0
+    for one, file in [(one, file) for one in (table, rejected) if one.exists for file in one.files()]:
+        tune(spark, file.rows)
+        with SparkStorage(spark, table.lake) as storage:
+            rows = one.read(storage, [file], one.columns_in([file])).withColumn(f"{KEPT}row", F.struct("*"))
+            rows = restored(rows, one.columns, table.state) if one is table else restored_rejected(rows, table.state)
+            # This includes the device's later readings, whose aggregates must be computed again.
+            if not rows.where(device_name(erasure.keys) == erasure.device).isEmpty():
+                one.check(deletes=True)
+                others = rows.where(~_is_erased([erasure])).select(f"`{KEPT}row`.*").coalesce(1)
+                kept = [written for written, _ in one.write(storage, others)]
+                one.commit(with_changes(one.state, [file.times_us]) if one is table else one.state, kept, [file])
+                count += file.rows - sum(written.rows for written in kept)
+        yield file.rows
+    table.commit(replace(table.state, erased=table.state.erased | {request: replace(erasure, rows=count)}), [])
+
+
+def _is_erased(erasures: Iterable[Erasure]) -> Column:
+    untils_us: dict[tuple[str, ...], dict[str, int]] = {}
+    for one in sorted(erasures, key=lambda one: one.until_us):
+        untils_us.setdefault(one.keys, {})[one.device] = one.until_us
+    # With one literal for all devices, building the query takes no longer after many erasures.
+    maps = {keys: F.from_json(F.lit(json.dumps(one)), "map<string,long>") for keys, one in untils_us.items()}
+    accepted_us = F.coalesce(F.unix_micros("time_accepted"), F.lit(0))
+    return any_of([(accepted_us <= one[device_name(keys)]).eqNullSafe(True) for keys, one in maps.items()])

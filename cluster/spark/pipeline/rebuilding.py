@@ -1,0 +1,154 @@
+"""Builds a table again from its own rows, its rejected rows, and what a changed filter selects in the log.
+
+The new files are written beside the old ones, and one commit exchanges them. Readers see the old table until then, and
+after a kill the rebuild starts again.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from msgspec.structs import replace
+from pyspark.sql import Column, DataFrame, SparkSession
+from pyspark.sql import functions as F
+
+from cluster.config.pipeline import REJECTED_SUFFIX, PipelineSettings, TableSettings
+from cluster.errors import SparkError
+from cluster.output.disk import open_disk
+from cluster.output.reader import Log
+from cluster.spark.attributes import any_of
+from cluster.spark.devices import is_reading
+from cluster.spark.filters import filter_column
+from cluster.spark.pipeline.columns import FIXED, attributes_of, with_declared
+from cluster.spark.pipeline.delta import ConflictError, Table
+from cluster.spark.pipeline.erasing import without_erased
+from cluster.spark.pipeline.files import DataFile, rows_in
+from cluster.spark.pipeline.loading import BatchLoader
+from cluster.spark.pipeline.restoring import restored, restored_rejected
+from cluster.spark.pipeline.state import Selection, definition_of, first_state, position, row_settings, selection_of
+from cluster.spark.pipeline.status import view_of
+from cluster.spark.pipeline.tuning import tune
+from cluster.spark.pipeline.upkeep import adopt
+from cluster.spark.segments import copied, read_ranges, replanning
+from cluster.spark.storage import SparkStorage
+
+_IDENTITY = {"slot": "_slot", "offset": "_offset", "time_accepted": "_accepted"}
+"""What identifies a row in the log and in a table. The time tells it from a row of an earlier log."""
+
+
+def request_rebuild(log: Log, pipeline: PipelineSettings, name: str, *, discard_history: bool = False) -> None:
+    """Make the following rounds rebuild a table. With `discard_history`, empty it, so that it gets only the log's rows.
+
+    Raises:
+        SparkError: There is no such table, or it cannot be rebuilt.
+    """
+    if name not in pipeline.tables:
+        raise SparkError(f"the pipeline has no table {name}; its tables are {', '.join(pipeline.tables)}")
+    table, rejected = (Table(open_disk(pipeline.to), name + suffix) for suffix in ("", REJECTED_SUFFIX))
+    settings = pipeline.tables[name]
+    while True:
+        try:
+            adopt(log, table, rejected, settings)
+            if discard_history:
+                state = replace(first_state(settings, view_of(log)), is_released=table.state.is_released)
+                return table.reset(with_declared(FIXED, settings), replace(state, rebuild=row_settings(settings)))
+            _check(table, rejected)
+            return table.commit(replace(table.state, rebuild=row_settings(settings)), [])
+        except ConflictError:  # the pipeline is running
+            continue
+
+
+def rebuild(
+    spark: SparkSession,
+    loader: BatchLoader,
+    log: Log,
+    table: Table,
+    rejected: Table,
+    settings: TableSettings,
+    size: int,
+) -> Iterator[int]:
+    """Rebuild a table in steps of about `size` rows, and yield the number of rows that each has read."""
+    _check(table, rejected)
+    old, selection, tables = table.state, selection_of(settings), [one for one in (table, rejected) if one.exists]
+    log_id, offsets = position(old, view_of(log, old))
+    ends = {slot: min(offsets.get(slot, 0), there.next) for slot, there in log.slots().items()}
+    # If an older copy has replaced the log, any of its rows may be new.
+    formers = [("false", True)] if any(end < offsets.get(slot, 0) for slot, end in ends.items()) else old.selections
+    is_reselected = any(one != selection for one in formers)
+    state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources={}, is_counted=True)
+    columns, files, rejected_files = with_declared(FIXED, settings), list[DataFile](), list[DataFile]()
+
+    def logged(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
+        slots = log.slots()
+        there = {at: (max(low, slots[at].first), min(stop, ends[at])) for at, low, stop in ranges if at in ends}
+        return read_ranges(source, log, there)
+
+    def own(one: Table, part: list[DataFile], storage: SparkStorage, source: SparkStorage) -> DataFrame:
+        stored = one.read(storage, part, one.columns_in(part))
+        rows = restored(stored, one.columns, old) if one is table else restored_rejected(stored, old)
+        if not is_reselected:
+            return rows
+        # A narrower filter removes only rows that the log still has, so that another rebuild can bring them back.
+        ranges = stored.groupBy("_slot").agg(F.min("_offset"), F.max("_offset") + 1).dropna().collect()
+        sent = logged(source, [(slot, first, stop) for slot, first, stop in ranges])
+        return rows.join(sent.where(~_selects(selection, sent)), [*_IDENTITY], "anti")
+
+    def missed(slot: int, first: int, storage: SparkStorage, source: SparkStorage) -> DataFrame:
+        rows = logged(source, [(slot, first, first + size)])
+        # A row that every former filter selects was loaded. If the table lacks it, a user has deleted it.
+        rows = rows.where(_selects(selection, rows) & any_of([~_selects(one, rows) for one in formers]))
+        for one in tables:
+            stored = one.read(storage, one.files(), {name: FIXED[name] for name in _IDENTITY.values()})
+            rows = rows.join(stored.toDF(*_IDENTITY), [*_IDENTITY], "anti")
+        return rows
+
+    def write(read: Callable[[SparkStorage, SparkStorage], DataFrame], count: int) -> None:
+        nonlocal state, columns
+        tune(spark, count)
+        with SparkStorage(spark, table.lake) as storage, SparkStorage(spark, log.disk) as source:
+            rows, everything = without_erased(read(storage, source), old), replace(settings, filter="*", messages="all")
+            with copied(rows):
+                before = replace(state, rejected_files=[])
+                state, columns, written = loader.write(storage, table, everything, rows, columns, before, count)
+        files.extend(written)
+        rejected_files.extend(state.rejected_files)
+
+    steps = [(partial(own, one, part), rows_in(part)) for one in tables for part in _parts(one.files(), size)]
+    for slot, end in ends.items() if is_reselected else ():
+        firsts = range(log.slots()[slot].first, end, size)
+        steps += [(partial(missed, slot, first), min(size, end - first)) for first in firsts]
+    for read, count in steps:
+        replanning(log, partial(write, read, count))
+        yield count
+    # Another program's VACUUM takes uncommitted files for garbage.
+    paths = [f"{one.name}/{file.path}" for one, new in ((table, files), (rejected, rejected_files)) for file in new]
+    if not all(one.is_latest() for one in tables) or any(table.lake.size(path) < 0 for path in paths):
+        raise ConflictError(table.name)
+    state = replace(state, generation=secrets.token_hex(8), definition=definition_of(settings), selections=[selection])
+    state = replace(
+        state, positions=old.positions | {log_id: offsets | ends}, rescued_attributes=old.rescued_attributes
+    )
+    table.reset(columns, replace(state, rejected_files=rejected_files, rebuild="", changes=[]), added=files)
+
+
+def _check(table: Table, rejected: Table) -> None:
+    for one in [table, rejected][: 1 + rejected.exists]:
+        one.check(deletes=True)
+    for name, kind in attributes_of(table.columns).items():
+        if kind not in ("double", "long", "string", "boolean"):
+            raise SparkError(f"a rebuild of table {table.name} would lose the {kind} column {name}; remove it first")
+
+
+def _selects(selection: Selection, rows: DataFrame) -> Column:
+    return filter_column(selection[0], rows).eqNullSafe(True) & (is_reading() | selection[1])
+
+
+def _parts(files: list[DataFile], size: int) -> list[list[DataFile]]:
+    parts: list[list[DataFile]] = []
+    for file in sorted(files, key=lambda one: one.serials):
+        if not parts or rows_in(parts[-1]) + file.rows > size:
+            parts.append([])
+        parts[-1].append(file)
+    return parts
