@@ -523,7 +523,10 @@ groups:
             or declare the type in the table's `columns` and run `kittiwake pipeline rebuild`.
       # Expectations exist to reject a few rows. More than one in ten points to a broken device or expectation.
       - alert: KittiwakePipelineRejects
-        expr: 9 * increase(kittiwake_pipeline_rejected_total[15m]) > increase(kittiwake_pipeline_rows_total[15m])
+        # The count falls when rows are deleted, which `increase` takes for a restart from zero.
+        expr: >-
+          9 * increase(kittiwake_pipeline_rejected_total[15m]) > increase(kittiwake_pipeline_rows_total[15m])
+          unless resets(kittiwake_pipeline_rejected_total[15m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "More than 10 % of the rows for the table {{ $labels.table }} fail an expectation"

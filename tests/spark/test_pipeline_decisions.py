@@ -10,7 +10,7 @@ from cluster.output.reader import SlotRange
 from cluster.spark.pipeline import columns, files
 from cluster.spark.pipeline.columns import FIXED
 from cluster.spark.pipeline.files import DataFile
-from cluster.spark.pipeline.state import Gap, LogView, changed_settings, first_state, has_history, next_batch
+from cluster.spark.pipeline.state import Gap, LogView, changed_settings, first_state, next_batch
 
 TABLE = TableSettings()
 
@@ -20,7 +20,7 @@ def log(*slots, ids=("a",), **more):
 
 
 def having_read(view):
-    return replace(next_batch(first_state(TABLE, view, "g"), view, 10**9, 0).state, rows=1)
+    return replace(next_batch(first_state(TABLE, view), view, 10**9, 0).state, rows=1)
 
 
 def ranges(state, view, rows_max=10**9):
@@ -33,7 +33,7 @@ def file(size=1, rows=1, times=(0, 0), serials=(1, 1)):
 
 def test_slots_share_a_batch_in_proportion_and_none_starves():
     view = log((0, 900), (50, 149), (7, 8), (3, 3))
-    batch = next_batch(first_state(TABLE, view, "g"), view, 100, 0)
+    batch = next_batch(first_state(TABLE, view), view, 100, 0)
     assert (batch.ranges, batch.gaps) == ({0: (0, 90), 1: (50, 60), 2: (7, 8)}, [])
     assert batch.state.positions == {"a": {0: 90, 1: 60, 2: 8, 3: 3}}
 
@@ -74,18 +74,10 @@ def test_a_log_that_has_shrunk_is_an_error():
         ranges(having_read(log((0, 5))), log((0, 4)))
 
 
-def test_history_is_what_the_table_has_read_and_the_log_has_lost():
-    state = having_read(log((10, 20)))
-    assert not has_history(state, log((10, 30), (5, 9)))
-    assert has_history(state, log((11, 30)))
-    assert has_history(state, log((0, 30), ids=["b"]))
-    assert not has_history(replace(state, rows=0), log((11, 30)))
-
-
 def test_only_settings_that_change_rows_need_a_rebuild():
-    state = first_state(TableSettings(filter="a>1", expect={"x": "b > 0"}), log(), "g")
+    state = first_state(TableSettings(filter="a>1", expect={"x": "b > 0"}), log())
     assert changed_settings(state, TableSettings(filter="a > 1", expect={"x": "b>0"}, every=("1h",))) == []
-    assert changed_settings(state, TableSettings(filter="a > 2", key="id")) == ["expect.x", "filter", "key"]
+    assert changed_settings(state, TableSettings(filter="a > 2", key="id")) == ["key"]
     present = FIXED | {"station": "string", "t": "double", "Rh": "double"}
     declared = TableSettings(columns={"t": "long", "rh": "double", "new": "long"})
     assert columns.clashing(present, declared) == ["columns.t", "columns.rh"]

@@ -1,6 +1,9 @@
 """Loads the matched output into typed Delta Lake tables with aggregates. See `docs/internals/pipeline.md`.
 
-    rounds      `Pipeline`, which loads, aggregates and maintains the tables, and `rebuild`
+    rounds      `Pipeline`, which loads, aggregates and maintains the tables
+    upkeep      follows the changes of other programs, merges files, and deletes expired rows
+    rebuilding  builds a table again from its own rows
+    erasing     erases a device
     status      reads the status of the tables, without a Spark session
     changes     reads the aggregates that have changed, without a Spark session
     state       what each commit records, and which offsets the next batch reads
@@ -18,6 +21,7 @@
     scanning    computes aggregates from a table's files
     draft       changes the files of a table of aggregates
     delta       commits to a Delta table, and deletes its unused files
+    features    names the features of a Delta table that the pipeline cannot honour
 
 `state`, `columns` and `files` are pure.
 """

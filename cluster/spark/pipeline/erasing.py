@@ -56,7 +56,7 @@ def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, req
         for target in aggregates_of(tables, table.name):
             aggregates.erase(target, erasure.device)
     rejected, count = tables(table.name + REJECTED_SUFFIX), 0
-    for one, file in [(one, file) for one in (table, rejected) if one.exists for file in one.files()]:
+    for one, file in [(at, each) for at in (table, rejected) if at.exists for each in at.files()]:
         tune(spark, file.rows)
         with SparkStorage(spark, table.lake) as storage:
             rows = one.read(storage, [file], one.columns_in([file])).withColumn(f"{KEPT}row", F.struct("*"))

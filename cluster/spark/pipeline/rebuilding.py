@@ -6,6 +6,7 @@ after a kill the rebuild starts again.
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -34,6 +35,7 @@ from cluster.spark.pipeline.upkeep import adopt
 from cluster.spark.segments import copied, read_ranges, replanning
 from cluster.spark.storage import SparkStorage
 
+ATTEMPTS = 50
 _IDENTITY = {"slot": "_slot", "offset": "_offset", "time_accepted": "_accepted"}
 """What identifies a row in the log and in a table. The time tells it from a row of an earlier log."""
 
@@ -48,16 +50,15 @@ def request_rebuild(log: Log, pipeline: PipelineSettings, name: str, *, discard_
         raise SparkError(f"the pipeline has no table {name}; its tables are {', '.join(pipeline.tables)}")
     table, rejected = (Table(open_disk(pipeline.to), name + suffix) for suffix in ("", REJECTED_SUFFIX))
     settings = pipeline.tables[name]
-    while True:
-        try:
+    for _ in range(ATTEMPTS):
+        with contextlib.suppress(ConflictError):  # the pipeline may be running
             adopt(log, table, rejected, settings)
             if discard_history:
                 state = replace(first_state(settings, view_of(log)), is_released=table.state.is_released)
                 return table.reset(with_declared(FIXED, settings), replace(state, rebuild=row_settings(settings)))
             _check(table, rejected)
             return table.commit(replace(table.state, rebuild=row_settings(settings)), [])
-        except ConflictError:  # the pipeline is running
-            continue
+    raise ConflictError(name)
 
 
 def rebuild(
@@ -142,7 +143,7 @@ def _check(table: Table, rejected: Table) -> None:
 
 
 def _selects(selection: Selection, rows: DataFrame) -> Column:
-    return filter_column(selection[0], rows).eqNullSafe(True) & (is_reading() | selection[1])
+    return filter_column(selection[0], rows) & (is_reading() | selection[1])
 
 
 def _parts(files: list[DataFile], size: int) -> list[list[DataFile]]:
