@@ -114,9 +114,20 @@ def _lines(report: PipelineReport) -> list[str]:
     return [
         f"the pipeline {'has' if report.state == 'failed' else 'is'} {report.state}" + f": {detail}" * bool(detail),
         table(rows),
+        *(f"table {one.name} has rescued {_latest(one.rescued_values)}" for one in report.tables if one.rescued_values),
+        *(
+            f"table {one.name} has left out {count:,} messages that are no readings"
+            for one in report.tables
+            if (count := one.not_readings)
+        ),
         *(f"table {one.name} is {one.task}" for one in report.tables if one.task),
         *(f"{one.table} to {one.to}: {one.error or ('sending' if one.lag_s else 'ok')}" for one in report.exports),
     ]
+
+
+def _latest(counts: dict[str, int]) -> str:
+    names = [f"{name!r} ({count:,})" for name, count in reversed(counts.items())]
+    return ", ".join(names[:10]) + " and more; see --json" * (len(names) > 10)
 
 
 def _duration(seconds: float | None) -> str:

@@ -12,11 +12,10 @@ import pytest
 from deltalake import DeltaTable
 
 from cluster.config.pipeline import TableSettings
-from cluster.errors import SparkError
 from cluster.output.reader import open_log
-from cluster.spark.pipeline import files, rounds, typed
+from cluster.spark.pipeline import files, loading, tuning, typed
 from cluster.spark.pipeline.changes import Position, read_changes
-from cluster.spark.pipeline.columns import FIXED, with_declared
+from cluster.spark.pipeline.columns import FIXED
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.status import read_status
 from cluster.spark.segments import read_segments
@@ -67,12 +66,16 @@ def test_the_short_query_gives_the_general_result_or_marks_the_row(lake):
     times = [NOON_S, NOON_S - 0.25, NOON_S * 1000 - 1, "2017-01-01T13:00:00.5+01:00"]
     plain = [{"station": 7, "no2": 1, "count": "3", "door": True, CONTENT: "x"}, {"no2": 1.5, "gone": None}]
     plain += [{"time": one} for one in times]
-    odd = [{"no2": one} for one in ("1", True, 2**53, float("nan"), 1e300)] + [{"new": 1}, {"door": 1}, {"count": 0.5}]
+    odd = [{"no2": one} for one in ("n/a", True, 2**53, float("nan"))] + [{"new": 1}, {"door": 1}, {"count": 0.5}]
     odd += [{"time": one} for one in (NOON_S * 10**6, NOON_S + 10**6, "2017/1/1", 12)]
     lake.publish(*plain, *odd)
     log, table = open_log(lake.log), TableSettings(columns={"no2": "double", "count": "long", "door": "boolean"})
-    rows, wanted = read_segments(SparkStorage(lake.spark, log.disk), log.segments()), with_declared(FIXED, table)
-    short, general = (one(rows, wanted, table, 1).collect() for one in (typed.plain_rows, typed.typed_rows))
+    rows, converter = (
+        read_segments(SparkStorage(lake.spark, log.disk), log.segments()),
+        typed.Converter(lake.spark, table),
+    )
+    given = rows, converter.layout(FIXED, {}), typed.shape_of(rows), 1
+    short, general = (converter.typed_rows(*given, is_trial=one).collect() for one in (True, False))
     assert short[: len(plain)] == general[: len(plain)]
     assert all(row["_rescued"] for row in short[len(plain) :])
 
@@ -81,15 +84,16 @@ def test_the_short_query_gives_the_general_result_or_marks_the_row(lake):
 def test_the_first_rows_do_not_decide_a_type_and_clean_batches_are_written_once(lake, monkeypatch):
     write, writes = Table.write, []
     monkeypatch.setattr(Table, "write", lambda *given: writes.append(lake.count) or write(*given))
-    monkeypatch.setattr(typed, "SAMPLE_ROWS", 1)
-    monkeypatch.setattr(rounds, "GENERAL_BATCHES", 1)
+    monkeypatch.setattr(typed, "SAMPLE_VALUES", 1)
+    monkeypatch.setattr(tuning, "INTERPRETED_ROWS", 0)
+    monkeypatch.setattr(loading, "GENERAL_BATCHES", 1)
     lake.publish({"no2": "n/a"}, {"no2": 1, "late": True})
     lake.start()
     lake.run()
-    for value in (2, "3", "4", 5):
+    for value in ("2", "n/a", "n/a", 5):
         lake.publish({"no2": value})
         lake.run()
-    assert [row["no2"] for row in lake.rows()] == [None, 1, 2, 3, 4, 5]
+    assert [row["no2"] for row in lake.rows()] == [None, 1, 2, None, None, 5]
     assert writes == [2, 2, 3, 4, 4, 5, 6]
     lake.check()
 
@@ -118,11 +122,11 @@ def test_no_value_is_lost(lake, ansi):
     finally:
         lake.spark.conf.set("spark.sql.ansi.enabled", before)
     rows = lake.rows()
-    assert [row["temp"] for row in rows[1:13]] == [None] * 3 + [1e300] + [None] * 3 + [12, 1000, None, None, 2.5]
+    assert [row["temp"] for row in rows[1:13]] == [None] * 3 + [1e300] + [None] * 3 + [12, None, None, None, 2.5]
     assert [row["count"] for row in rows[1:13]] == [2**53 + 1, None, -(2**63), *[None] * 4, 12, *[None] * 4]
     assert (rows[0]["word"], rows[12]["word"]) == (None, 2.5)
     assert dict(rows[2]["_rescued"])["temp"] == str(2**64 - 1)
-    assert [row["_rescued"] for row in rows[13:20]] == [[(name, "1")] for name in names]
+    assert [row["_rescued"] for row in rows[13:20]] == [*[None] * 6, [(names[-1], "1")]]
     assert [bool(row["_rescued"]) for row in rows[20:29]] == [False, False, True, True, True, False, True, False, False]
     assert pl.scan_delta(f"{lake.to}/air").filter(pl.col("a.b") == 1).collect().height == 1
     lake.check()
@@ -130,7 +134,7 @@ def test_no_value_is_lost(lake, ansi):
 
 @pytest.mark.slow
 def test_many_attributes_and_wrong_clocks_make_few_columns_and_files(lake):
-    lake.publish({f"a{one:03}": one for one in range(520)}, *({"time": 10**8 + day * 86_400} for day in range(3000)))
+    lake.publish({f"a{one:03}": one for one in range(1020)}, *({"time": 10**8 + day * 86_400} for day in range(3000)))
     lake.start(batch_rows=10_000, air=TableSettings(every=("1d",)))
     assert lake.run().rescued == 21  # the key is a column too
     assert len(DeltaTable(f"{lake.to}/air").file_uris()) == 1
@@ -178,14 +182,14 @@ def test_a_kill_at_every_commit_changes_nothing(lake, monkeypatch):
 
 
 @pytest.mark.slow
-def test_of_two_processes_one_commits_and_the_other_reports_it(lake):
+def test_of_two_processes_one_commits_and_the_other_plans_again(lake):
     lake.publish({"no2": 1})
     other = lake.start(air=AIR)
     lake.run()
     for step in ("table air: loading", "table air_1h: aggregating"):
         lake.publish({"no2": 2}, {"no2": 5000})
         racing = lake.start(report=lambda text, step=step: text.startswith(step) and other.run_round(), air=AIR)
-        assert "run only one pipeline" in racing.run_round()[0].error
+        assert not racing.run_round()[0].error
     lake.run()
     lake.check()
 
@@ -194,14 +198,14 @@ def test_of_two_processes_one_commits_and_the_other_reports_it(lake):
 def test_a_batch_that_compaction_always_overtakes_is_loaded_without_the_newer_rows(lake, monkeypatch):
     lake.publish({"no2": 1})
     lake.publish({"no2": 2})
-    split = rounds.typed.split
+    split = typed.Converter.split
 
     def interrupted(*given):
         lake.publish({"no2": 3})
         compact(lake.log, 0)
         return split(*given)
 
-    monkeypatch.setattr(rounds.typed, "split", interrupted)
+    monkeypatch.setattr(typed.Converter, "split", interrupted)
     lake.start()
     status = lake.run()
     assert (status.rows, status.lag_rows) == (2, 1)
@@ -218,10 +222,10 @@ def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
     before = read_changes(lake.to, "air_1h", None).position
     narrow = TableSettings(filter="no2 > 1", every=("1h",), columns={"no2": "long"})
     broken, working = lake.start(air=narrow, all=TableSettings()).run_round()
-    assert "expect.plausible, filter" in broken.error
+    assert "columns.no2" in broken.error
     assert "pipeline rebuild air" in read_status(open_log(lake.log), lake.settings)[0].error
     assert (working.error, working.rows) == ("", 3)
-    lake.pipeline.rebuild("air")
+    lake.pipeline.rebuild("air", discard_history=True)  # only the log still has the rejected row
     lake.run()
     lake.check()
     assert read_changes(lake.to, "air_1h", before).position != before
@@ -235,8 +239,6 @@ def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
     expire(lake.log, 0, 5)
     status = lake.run()
     assert (status.rows, status.gaps, status.lag_rows) == (3, 2, 0)
-    with pytest.raises(SparkError, match="--discard-history"):
-        lake.pipeline.rebuild("air")
 
     shutil.rmtree(lake.log)
     lake.publish({"no2": 6})
@@ -284,7 +286,7 @@ def test_tables_on_s3(lake, s3, tmp_path):
     lake.run()
     lake.publish({"no2": 2, "new": "x"})
     racing = lake.start(report=lambda _: other.run_round(), air=AIR)
-    assert "run only one pipeline" in racing.run_round()[0].error
+    assert not racing.run_round()[0].error
     lake.run()
     lake.check()
     assert sum(count for _, count in changed(read_changes(lake.to, "air_1h", None))) == 2

@@ -80,17 +80,7 @@ def test_only_settings_that_change_rows_need_a_rebuild():
     assert changed_settings(state, TableSettings(filter="a > 2", key="id")) == ["key"]
     present = FIXED | {"station": "string", "t": "double", "Rh": "double"}
     declared = TableSettings(columns={"t": "long", "rh": "double", "new": "long"})
-    assert columns.clashing(present, declared) == ["columns.t", "columns.rh"]
-
-
-def test_which_attributes_become_columns():
-    names = ["no2", "NO2", "a.b", "é/ü", "offset", "Time", "ts", "_batch", "a b", "x=1", "a`", "", "n" * 256, "end\n"]
-    found = columns.with_found(FIXED, [(name, "double") for name in names], TableSettings(time="ts"))
-    assert list(columns.attributes_of(found)) == ["no2", "a.b", "é/ü", "offset"]
-    many = columns.with_found(FIXED, [(f"a{one}", "double") for one in range(600)], TABLE)
-    assert len(columns.attributes_of(many)) == 500
-    with pytest.raises(SparkError, match="cannot be the key"):
-        columns.with_declared(FIXED, TableSettings(key="device id"))
+    assert columns.clashing(present, declared, {}) == ["columns.t"]
 
 
 def test_a_day_of_rounds_leaves_few_files_and_rewrites_each_row_a_few_times():

@@ -15,13 +15,16 @@ import psycopg
 import pyarrow as pa
 from deltalake import DeltaTable
 
+from cluster.devices import FALLBACKS, device_name
 from cluster.errors import KittiwakeError
 from cluster.language.filter import parse
 from cluster.output.disk import open_disk
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
+from cluster.payloads.text import number_if_obvious
 from cluster.reading_time import YEAR_1_S, reading_time_s
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
+from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.status import read_status
 from cluster.spark.storage import delta_location
 from cluster.wire.reserved import RECORD_ATTRIBUTES
@@ -43,7 +46,7 @@ def rows_of(to: str | Path, name: str) -> list[dict]:
 
 def _number(value):
     try:
-        return float(value) if isinstance(value, str) else value
+        return (int if value.isdigit() else float)(value) if isinstance(value, str) else value
     except ValueError:
         return value
 
@@ -61,21 +64,31 @@ def _start(time, table, period):
     return time.astimezone(ZoneInfo(table.timezone)).replace(hour=0, minute=0, second=0, microsecond=0).astimezone(UTC)
 
 
-def _check_row(row, attributes, accepted_s, table):
-    """Check that each value is either in its column or rescued, and return the values in the columns."""
+def _check_row(row, attributes, accepted_s, table, sources):
+    """Check that each value is either in its columns or rescued."""
     assert abs(row["time"].timestamp() - reading_time_s(attributes, accepted_s, name=table.time)) < 1e-4, row
     fixed = {"time", "_publisher", "_accepted", "_slot", "_offset", "_batch", "_rescued"}
-    stored = {name: value for name, value in row.items() if name not in fixed and value is not None}
+    stored = [(sources.get(name, name), one) for name, one in row.items() if name not in fixed and one is not None]
     rescued = dict(row["_rescued"] or ())
     sent = {name for name, value in attributes.items() if value is not None and not name.startswith("\0")}
-    assert not stored.keys() & rescued.keys(), row
-    assert (stored.keys() | rescued.keys()) - {table.time} == sent - {table.time}, (row, attributes)
-    for name, value in stored.items():
+    assert not dict(stored).keys() & rescued.keys(), row
+    assert (dict(stored).keys() | rescued.keys()) - {table.time} == sent - {table.time}, (row, attributes)
+    for name, value in stored:
         given = attributes[name]
         if isinstance(value, str) and isinstance(given, float):  # Java and Python spell numbers differently
             value, given = repr(float(value)), repr(given)
         assert value == (station_name(given) if isinstance(value, str) else _number(given)), (name, row)
-    return stored
+
+
+def _measured(name, value, table):
+    """Return a value as a number if the aggregates count it, and else as anything but a number."""
+    kind = table.columns.get(name)
+    if name not in FALLBACKS:
+        value = _number(value) if kind in ("double", "long") else number_if_obvious(value)
+    if type(value) not in (int, float):
+        return value
+    is_exact = type(value) is float or abs(value) < 2**53 or (kind == "long" and -(2**63) <= value < 2**63)
+    return value if is_exact and math.isfinite(value) and kind != "string" and name not in table.keys else str(value)
 
 
 def assert_equals_batch_run(log_location, settings) -> None:
@@ -107,13 +120,18 @@ def _check_table(to, table, status, publications) -> None:
     for row in rejected:
         assert json.loads(row["attributes"]).keys() == publications[row["_slot"], row["_offset"]][0].keys()
     windows = {period: defaultdict(list) for period in table.every}
-    columns = ReadingColumns(station=table.key, time=table.time)
+    columns = ReadingColumns(station=table.keys[-1], time=table.time)
+    (opened := Table(open_disk(to), status.name)).refresh()
     for row in rows:
-        stored = _check_row(row, *publications[row["_slot"], row["_offset"]], table)
+        attributes, accepted_s = publications[row["_slot"], row["_offset"]]
+        _check_row(row, attributes, accepted_s, table, opened.state.sources)
+        measured = {name: _measured(name, one, table) for name, one in attributes.items()}
+        keys = {name: row[name] for name in table.keys}  # as Java spells numbers
+        device = device_name(attributes | keys, table.keys, fallback=table.fallback is not False)
         for period, values in windows.items():
             start = _start(row["time"].astimezone(UTC), table, period)
-            for one in readings_of(stored, columns, 0):
-                values[one.station or "", one.quantity, start].append(one.value)
+            for one in readings_of(measured, columns, 0):
+                values[device or "", one.quantity, start].append(one.value)
     for period, values in windows.items():
         aggregates = rows_of(to, f"{status.name}_{period}")
         assert sorted((row["key"], row["quantity"], row["start"]) for row in aggregates) == sorted(values)
