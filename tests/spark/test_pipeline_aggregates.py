@@ -260,7 +260,12 @@ def test_released_tables_gain_the_columns_and_publish_nothing_again(tmp_path, co
     assert copied(copy, store_url) == meters.found()
     execute(store_url, "ALTER TABLE kittiwake_aggregates DROP first, DROP last, DROP increase")
     before = read_changes(meters.to, "air_1h", None).position
-    meters.update()
+    released = rows_of(meters.to, "air_1h")
+    meters.update(publish=True)
+    assert rows_of(meters.to, "air_1h") == released
+    if is_owner:
+        meters.source.commit(replace(meters.source.state, generation="rebuilt"), [])
+    meters.update(publish=is_owner)
     meters.check("no2")
     assert not list(read_changes(meters.to, "air_1h", before)._replace(replaced_us=None).batches())
     if not is_owner:

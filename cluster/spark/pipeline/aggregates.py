@@ -46,7 +46,10 @@ def update(
     state = _planned(source, target, settings, period)
     if state.batch > source.state.batch:  # another process is ahead of this one
         return
-    target.add_columns(AGGREGATE, state)
+    # Subscribers have each row of a published table of format 1 once and whole, so its new columns wait for a rebuild.
+    is_published = settings.publish and target.state.definition.get("source") == source.state.generation
+    if AGGREGATE.keys() - target.columns.keys() and not is_published:
+        target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))
     draft, grid = Draft(target), Grid(period, settings.timezone, settings.stamps, state.seam_us or BEGIN_US)
     scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
     draft.delete(low := expiry_us(settings, settings.aggregates_retention_s, time.time()))

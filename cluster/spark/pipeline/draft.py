@@ -62,7 +62,7 @@ class Draft:
         complete(chain)
         new, old = chain[among(chain, windows)], aligned(self.find(windows), windows)
         has_other_values = differ(new, old, ("readings", "min", "max", "sum"))
-        is_changed = has_other_values | differ(new, old, _ORDERED)
+        is_changed = has_other_values | differ(new, old, self.table.columns.keys() & _ORDERED)
         # A window that only gains columns keeps its version, or an upgrade would publish the whole history again.
         is_upgraded = is_changed & ~has_other_values & np.isnan(old["first"])
         new[VERSION] = np.where(is_upgraded, old[VERSION], self.table.version + 1)
@@ -155,7 +155,7 @@ class Draft:
             names, places = self.series.names(part)
             keys, quantities = (pa.array(one, pa.string()).take(places) for one in zip(*names, strict=True))
             columns, is_unknown = {"key": keys, "quantity": quantities}, np.isnan(part["first"])
-            for name in NUMBERS:
+            for name in (one for one in NUMBERS if one in self.table.columns):
                 columns[name] = pa.array(part[name], ARROW_TYPES[AGGREGATE[name]], is_unknown & (name in _ORDERED))
             self.files.append(file := self.table.write_arrow(pa.table(columns)))
             self._series_in[file] = _hashes(names)
