@@ -19,7 +19,7 @@ from cluster.spark.pipeline.columns import FIXED, REJECTED, TIME, with_declared
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.files import rows_in, to_merge
 from cluster.spark.pipeline.loading import rescued_in, with_rescued
-from cluster.spark.pipeline.periods import Grid, expiry_us
+from cluster.spark.pipeline.periods import BEGIN_US, Grid, expiry_us
 from cluster.spark.pipeline.state import State, first_state, with_changes
 from cluster.spark.pipeline.status import view_of
 from cluster.spark.pipeline.tuning import tune
@@ -39,7 +39,9 @@ def adopt(log: Log, table: Table, rejected: Table, settings: TableSettings) -> N
     if not table.has_copy and (rows_in(table.files()) < state.rows or not table.state.generation):
         # Format 1 had no retention, so users deleted old rows themselves, and kept their aggregates.
         oldest_us = min((one.times_us[0] for one in table.files()), default=time.time_ns() // 1000)
-        state = replace(state, expired_us=Grid("1d", settings.timezone).floor(oldest_us) + (settings.stamps == "end"))
+        if not table.state.generation:  # nothing shows that rows are missing, so the first day counts as complete
+            oldest_us = Grid("1d", settings.timezone, settings.stamps).floor(oldest_us - 1)
+        state = replace(state, expired_us=max(oldest_us, BEGIN_US))
     commit_rejected(table, state, rejected, settings)
     if ranges := table.changed_ranges():
         # Rows that were copied from another table must not pass for a later batch.
