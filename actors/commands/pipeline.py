@@ -116,7 +116,7 @@ def _lines(report: PipelineReport) -> list[str]:
         table(rows),
         *(f"table {one.name} has rescued {_latest(one.rescued_values)}" for one in report.tables if one.rescued_values),
         *(
-            f"table {one.name} has left out {count:,} messages that are no readings"
+            f"table {one.name} has left out {count:,} messages that are not readings (see its setting `messages`)"
             for one in report.tables
             if (count := one.not_readings)
         ),
