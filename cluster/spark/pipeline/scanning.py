@@ -119,7 +119,7 @@ class Scanner:
         for span in pairwise([*borders, end]):
             parts = []
             for quantity, pairs in readings.items():
-                if len(some := pairs[slice(*np.searchsorted(pairs, np.searchsorted(starts, span)))]):
+                if len(some := pairs[slice(*np.searchsorted(pairs, np.searchsorted(starts, span) - 0.5))]):
                     at = some.real.astype(np.int64)
                     firsts = np.flatnonzero(run_starts(groups[at]))
                     used, places = np.unique(keys[at[firsts]], return_inverse=True)
