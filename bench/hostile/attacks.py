@@ -70,6 +70,8 @@ class Wire:
 
     async def send(self, data: bytes) -> bool:
         """Write and drain the data. Return False if the connection is closed."""
+        if self._writer.is_closing():
+            return False
         try:
             self._writer.write(data)
             self._tally.sent_bytes += len(data)

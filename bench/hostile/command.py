@@ -209,6 +209,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         args = ((host, int(port)), names, options.seconds / 2, options.scale, options.seed, theirs)
         enemy = context.Process(target=attacker, args=args, daemon=True)
         enemy.start()
+        theirs.close()  # so that the pipe ends if that process fails
         await receive(attack_pipe)  # exclude the process's startup from the measurement
         await asyncio.sleep(WARM_UP_S)
         sampler = Sampler(slice_pids(await broker.status()))
