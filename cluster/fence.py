@@ -55,6 +55,8 @@ class Fence:
         self._holding_since_ms: int | None = None
         self._held: list[Instruction] = []
         self._is_closed = False
+        self.answered_ms = 0
+        """When the store's latest confirmation was requested. The asking thread sets this directly."""
 
     def to_probe(self) -> list[tuple[str, int]]:
         """Return the addresses that the shell should probe now, which is none while the store answers."""
@@ -85,8 +87,10 @@ class Fence:
         if not self._confirmed_ms:
             self._confirmed_ms = self._store_ms = tick.now_ms  # the process has just acquired its slot
         self._now_ms = tick.now_ms
+        # In an overloaded process, the call of `confirm` can wait for seconds behind other work.
+        out = self.confirm(self.answered_ms, tick.now_ms, by_store=True)
         if self._is_closed or self._is_confirmed():
-            return []
+            return out
         if self._holding_since_ms is None or tick.stalled_ms:
             self._holding_since_ms = tick.now_ms  # a stalled process has had no chance to get a confirmation
         return self._close() if tick.now_ms - self._holding_since_ms >= CLOSE_MS else []

@@ -52,6 +52,7 @@ class Confirming:
                 if not self._closed.is_set():
                     self._shell.store_failed(error)
                 break
+            self._fence.answered_ms = asked_ms
             with contextlib.suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(self._confirm, asked_ms, True)
         disconnect()

@@ -97,3 +97,12 @@ def test_a_stalled_process_holds_its_output_but_keeps_its_clients():
         assert CloseClient(1) not in point.fence.handle(Tick(point.now_ms, stalled_ms=2000))
     assert point.reply() == []
     assert point.confirm(by_store=True) == [REPLY]
+
+
+def test_an_overloaded_process_stays_open_while_the_store_answers_its_thread():
+    point = Point()
+    for _ in range(20):
+        assert point.wait(250) == []
+        point.fence.answered_ms = point.now_ms
+    assert point.reply() == [REPLY]
+    assert CloseClient(1) in point.wait(2450)
