@@ -76,7 +76,8 @@ def _topic_rows(found: dict[str, Any]) -> Iterator[Row]:
             yield workload, f"median latency {cells[0]}", f"Mosquitto {cells[1]}{_loss(peer)}"
         else:
             cells = [f"{_number(one['cpu_us']['all'])} µs" for one in (own, peer)]
-            yield workload, f"{cells[0]} of CPU per delivery", f"Mosquitto {cells[1]}{_loss(peer)}"
+            growth = ", while it grew to a second process" if own["split"] else ""
+            yield workload, f"{cells[0]} of CPU per delivery{growth}", f"Mosquitto {cells[1]}{_loss(peer)}"
 
 
 def _replay_rows(found: dict[str, Any]) -> Iterator[Row]:
