@@ -1,16 +1,20 @@
 """The dashboard of readings, which charts the aggregates that the pipeline copies to PostgreSQL.
 
-Keys and quantities are text from devices, so the queries take every variable in the format `sqlstring`.
+Keys and quantities are text from devices, which the data source's default format escapes. It also quotes the values of
+a variable that takes several. The format `sqlstring` would alter a name that contains a double quote.
 """
 
 from __future__ import annotations
 
 from configs.grafana.boards import Board, Panel, Query, Row
 
-SOURCE = "source = ${table:sqlstring}"
-QUANTITY = f"{SOURCE} AND $__timeFilter(start) AND quantity = ${{quantity:sqlstring}}"
+LINES_MAX = 20
+SOURCE = "source = '${table}'"
+QUANTITY = f"{SOURCE} AND $__timeFilter(start) AND quantity = '${{quantity}}'"
 # An array, unlike a list after IN, may be empty.
-SELECTED = f"FROM kittiwake_aggregates WHERE {QUANTITY} AND key = ANY(ARRAY[${{key:sqlstring}}]::text[])"
+KEYS = "ARRAY[${key}]::text[]"
+SELECTED = f"FROM kittiwake_aggregates WHERE {QUANTITY} AND key = ANY({KEYS})"
+FIRST = f"FROM kittiwake_aggregates WHERE {QUANTITY} AND key = ANY(({KEYS})[1:{LINES_MAX}])"
 
 
 def _values(column: str, where: str) -> str:
@@ -26,7 +30,7 @@ VARIABLES = (
 
 
 def _by_key(title: str, description: str, column: str, width: int = 12) -> Panel:
-    query = Query(f"SELECT start AS time, key AS metric, {column} {SELECTED} ORDER BY 1")
+    query = Query(f"SELECT start AS time, key AS metric, {column} {FIRST} ORDER BY 1")
     return Panel(title, description, (query,), width=width, minimum=None)
 
 
@@ -36,11 +40,11 @@ def _overall(title: str, description: str, columns: str) -> Panel:
 
 
 BY_KEY = Row(
-    "Each station or device",
+    f"Each of the first {LINES_MAX} selected stations or devices",
     (
-        _by_key("Mean", "The mean of each hour or day. Late readings correct it.", "mean", 24),
-        _by_key("Maximum", "The highest reading of each hour or day.", "max"),
-        _by_key("Minimum", "The lowest reading of each hour or day.", "min"),
+        _by_key("Mean", "The mean of each period. Late readings correct it.", "mean", 24),
+        _by_key("Maximum", "The highest reading of each period.", "max"),
+        _by_key("Minimum", "The lowest reading of each period.", "min"),
     ),
 )
 
@@ -63,7 +67,7 @@ OVERALL = Row(
 BOARD = Board(
     "kittiwake-readings",
     "Kittiwake / Readings",
-    "Hourly and daily aggregates from the pipeline.",
+    "Aggregates from the pipeline.",
     (BY_KEY, OVERALL),
     sql_variables=VARIABLES,
 )

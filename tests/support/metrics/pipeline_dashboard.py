@@ -5,9 +5,13 @@ from __future__ import annotations
 import json
 
 import psycopg
-from psycopg import sql
 
 from configs.grafana.build import FOLDER
+
+
+def _formatted(value):
+    """Apply the default format of Grafana's SQL data sources."""
+    return value.replace("'", "''") if isinstance(value, str) else ",".join(f"'{_formatted(one)}'" for one in value)
 
 
 def dashboard_rows(url, table, quantity, keys):
@@ -19,7 +23,7 @@ def dashboard_rows(url, table, quantity, keys):
     with psycopg.connect(url) as connection:
         for query in queries:
             text = query.replace("$__timeFilter(start)", "start BETWEEN '2000-01-01' AND '2100-01-01'")
-            for name, values in {"table": [table], "quantity": [quantity], "key": keys}.items():
-                text = text.replace(f"${{{name}:sqlstring}}", ",".join(map(sql.quote, values)))
+            for name, value in {"table": table, "quantity": quantity, "key": keys}.items():
+                text = text.replace(f"${{{name}}}", _formatted(value))
             found.append(connection.execute(text).fetchall())
     return found

@@ -16,6 +16,7 @@ from actors.sinks.postgres import PostgresDestination
 from bench.common.servers import PostgresServer, find_program, serving, unused_port
 from cluster.config.sinks import PostgresSink
 from tests.integration.actors.sinks.postgres_support import batch, stored, write
+from tests.support.metrics.pipeline_dashboard import dashboard_rows
 from tests.support.outside import needs_programs
 from tests.support.sinks import notification, query
 
@@ -30,6 +31,24 @@ def test_null_characters_are_removed(store_url):
     one = notification(text="A\0", j="B\0", **{"rest\0": "C\0\\u0000\\\0"})
     assert asyncio.run(write(store_url, [one], columns={"text": "text", "j": "jsonb"})) == {}
     assert query(store_url, "SELECT text, j, attributes FROM r") == [("A", "B", {"rest": "C\\u0000\\"})]
+
+
+def test_only_a_new_table_gets_an_index_on_its_time(store_url):
+    query(store_url, "CREATE TABLE prepared ()")
+    for table in ("r", "r", "prepared"):
+        asyncio.run(write(store_url, batch(1, 2), table=table))
+    assert query(store_url, "SELECT indexname FROM pg_indexes WHERE tablename IN ('r', 'prepared')") == [
+        ("r_time_idx",)
+    ]
+
+
+def test_the_dashboard_takes_any_name_and_limits_its_lines(store_url):
+    keys = [f'Pipe {number}"' for number in range(30)]
+    numbers = ", ".join(f"1 AS {name}" for name in ("readings", "mean", "min", "max", "sum"))
+    columns = f"'a' AS source, unnest(ARRAY{keys}) AS key, 'it''s \"x\"' AS quantity, now() AS start, {numbers}"
+    query(store_url, f"SELECT {columns} INTO kittiwake_aggregates; SELECT 'a' AS source INTO kittiwake_positions")
+    *_, lines, _, ((_, _, senders),) = dashboard_rows(store_url, "a", 'it\'s "x"', keys)
+    assert ({key for _, key, _ in lines}, senders) == (set(keys[:20]), 30)
 
 
 def test_another_encoding_refuses_only_the_row_that_it_cannot_store(store_url, postgres_server):
