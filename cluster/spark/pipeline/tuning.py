@@ -17,7 +17,6 @@ SESSION = {
 SETTINGS = QUERY_SETTINGS | {
     "spark.sql.caseSensitive": "false",
     "spark.sql.codegen.hugeMethodLimit": "8000",  # the JVM only interprets a generated method that is longer
-    "spark.sql.codegen.maxFields": "40",  # one loop for more columns can exceed Java's 64 KB
     "spark.sql.timestampType": "TIMESTAMP_LTZ",
     "spark.sql.legacy.timeParserPolicy": "CORRECTED",
     "spark.sql.parquet.datetimeRebaseModeInWrite": "CORRECTED",
@@ -25,11 +24,15 @@ SETTINGS = QUERY_SETTINGS | {
 }
 
 
-def tune(spark: SparkSession, rows: int) -> None:
-    """Prepare the session for a step that reads about this many rows."""
+def tune(spark: SparkSession, rows: int, *, is_short: bool = False) -> None:
+    """Prepare the session for a step that reads about this many rows.
+
+    Args:
+        is_short: Whether its query can be compiled into one loop, which must not exceed Java's 64 KB.
+    """
     is_compiled = rows > INTERPRETED_ROWS
     # A Connect server replaces a session that has been idle, and the new one has the server's settings.
     for name, value in SETTINGS.items():
         spark.conf.set(name, value)
-    spark.conf.set("spark.sql.codegen.wholeStage", is_compiled)
+    spark.conf.set("spark.sql.codegen.wholeStage", is_compiled and is_short)
     spark.conf.set("spark.sql.codegen.factoryMode", "FALLBACK" if is_compiled else "NO_CODEGEN")

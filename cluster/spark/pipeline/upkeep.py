@@ -83,7 +83,7 @@ def recount(table: Table, rejected: Table, report: Report) -> None:
 def merge(storage: SparkStorage, table: Table, settings: TableSettings, report: Report) -> None:
     if small := to_merge(table.files()):
         report(f"table {table.name}: merging {rows_in(small):,} rows")
-        tune(storage.spark, rows_in(small))
+        tune(storage.spark, rows_in(small), is_short=True)
         columns = table.columns_in(small)
         order = [F.to_date(TIME), *(f"`{key}`" for key in settings.keys if key in columns), TIME]
         rows = table.read(storage, small, columns).coalesce(1).sortWithinPartitions(*order)
