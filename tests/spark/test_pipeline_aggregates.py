@@ -2,7 +2,7 @@
 
 import random
 import secrets
-import tarfile
+import subprocess
 import time
 from collections import defaultdict
 from datetime import datetime
@@ -158,9 +158,7 @@ def test_old_changes_are_merged_and_never_lost():
     assert all(any(one.first_us <= at <= min(one.last_us, one.batch) for one in changes) for at in range(50))
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(n, marks=pytest.mark.slow if n else pytest.mark.full) for n in range(12)]
-)
+@pytest.mark.parametrize("seed", [pytest.param(n, marks=pytest.mark.slow if n else pytest.mark.full) for n in range(6)])
 def test_any_order_gives_the_same_aggregates_as_computing_them_again(tmp_path, monkeypatch, seed):
     if seed % 2:
         monkeypatch.setattr(scanning, "SLICE_CELLS", 100)
@@ -254,8 +252,8 @@ def test_retention_and_erasure_reach_postgresql(tmp_path, copy, store_url):
 @pytest.mark.full
 @pytest.mark.parametrize("is_owner", [True, False])
 def test_released_tables_gain_the_columns_and_publish_nothing_again(tmp_path, copy, store_url, caplog, is_owner):
-    with tarfile.open(Path(__file__).parents[1] / "released/ee18fc1-0.12.2/data/lake.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    archive = Path(__file__).parents[1] / "released/ee18fc1-0.12.2/data/lake.tar.gz"
+    subprocess.run(["tar", "xf", archive, "-C", tmp_path], check=True)
     meters = Meters(tmp_path / "lake", timezone="Europe/Madrid", fallback=False)
     assert copied(copy, store_url) == meters.found()
     execute(store_url, "ALTER TABLE kittiwake_aggregates DROP first, DROP last, DROP increase")

@@ -50,7 +50,8 @@ def update(
     is_published = settings.publish and target.state.definition.get("source") == source.state.generation
     if AGGREGATE.keys() - target.columns.keys() and not is_published:
         target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))
-    draft, grid = Draft(target), Grid(period, settings.timezone, settings.stamps, state.seam_us or BEGIN_US)
+    draft = Draft(target, expires=settings.aggregates_retention_s is not None)
+    grid = Grid(period, settings.timezone, settings.stamps, state.former)
     scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
     draft.delete(low := expiry_us(settings, settings.aggregates_retention_s, time.time()))
     if state.batch < source.state.batch:
@@ -105,17 +106,18 @@ def _planned(source: Table, target: Table, settings: TableSettings, period: Peri
             raise ConflictError(source.name)
         state = replace(state, batch=source.state.batch, generation=state.generation or secrets.token_hex(8))
     old = definition | state.definition
-    border = _intact_from(source, target, Grid(period, old["timezone"], seam_us=state.seam_us or BEGIN_US))
-    if border != whole_second(state.seam_us or BEGIN_US):
-        state = replace(state, seam_us=border + (old["stamps"] == "end"))
-    return replace(state, definition=definition, stale=[(BEGIN_US, END_US)])
+    border = _intact_from(source, target, Grid(period, old["timezone"], former=state.former))
+    former = [one for one in state.former if one[0] <= border]
+    if border > BEGIN_US and (old["timezone"], old["stamps"]) != (settings.timezone, settings.stamps):
+        former.append((border, old["timezone"], old["stamps"]))
+    return replace(state, definition=definition, former=former, stale=[(BEGIN_US, END_US)])
 
 
 def _intact_from(source: Table, target: Table, grid: Grid) -> int:
     """Return the border before which stored windows may have lost rows to the retention."""
     if source.state.expired_us is None:
         return BEGIN_US
-    border = grid.ceiling(whole_second(max(source.state.expired_us, grid.seam_us)))
+    border = grid.ceiling(whole_second(source.state.expired_us))
     return border if any(one.times_us[0] < border for one in target.files()) else BEGIN_US
 
 

@@ -58,8 +58,9 @@ class Changes(NamedTuple):
         for path in self.paths:
             file = pq.ParquetFile(io.BytesIO(self.lake.read(path)), coerce_int96_timestamp_unit="us")
             names = [one for one in file.schema_arrow.names if one in AGGREGATE and not one.startswith("_")]
-            for batch in file.iter_batches(BATCH_ROWS, columns=names):
-                starts = integers(batch[START].cast(ARROW_TYPES["timestamp"]))
+            schema = pa.schema((one, ARROW_TYPES[AGGREGATE[one]]) for one in names)  # other programs use other types
+            for batch in (one.cast(schema) for one in file.iter_batches(BATCH_ROWS, columns=names)):
+                starts = integers(batch[START])
                 is_changed = (integers(batch[VERSION]) > self.after) | ((low <= starts) & (starts <= high))
                 if is_changed.any():
                     yield batch.filter(is_changed)

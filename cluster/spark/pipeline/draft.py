@@ -27,6 +27,8 @@ from cluster.spark.pipeline.windows import (
     blank,
     complete,
     differ,
+    is_in,
+    run_starts,
     union,
 )
 
@@ -38,7 +40,8 @@ _SERIES_IN: WeakKeyDictionary[Table, dict[DataFile, Integers]] = WeakKeyDictiona
 
 
 class Draft:
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, *, expires: bool = False) -> None:
+        self._expires = expires
         self.table = table
         self.files = table.files()
         self.series = Series()
@@ -61,6 +64,10 @@ class Draft:
         chain = union(windows, self._neighbours(touched, gone, -1))
         complete(chain)
         new, old = chain[among(chain, windows)], aligned(self.find(windows), windows)
+        if self._expires:  # the oldest window of a series keeps the step from its expired predecessor
+            is_oldest = run_starts(chain["series"])[among(chain, windows)] & ~np.isin(new["series"], gone["series"])
+            step = old["increase"] - (old["_resets"] - old["first"] + old["last"])
+            new["increase"] += np.nan_to_num(step) * is_oldest
         has_other_values = differ(new, old, ("readings", "min", "max", "sum"))
         is_changed = has_other_values | differ(new, old, self.table.columns.keys() & _ORDERED)
         # A window that only gains columns keeps its version, or an upgrade would publish the whole history again.
@@ -99,11 +106,11 @@ class Draft:
         """Return the next (1) or previous (-1) stored window of each window's series, however far away it is."""
         names, places = self.series.names(windows)
         hashes, starts = _hashes(names)[places], side * windows[START]
-        found, best = windows.copy(), np.full(len(windows), END_US)
+        found, best = np.empty_like(windows), np.full(len(windows), END_US)
         for file in sorted(self.files, key=lambda one: side * one.times_us[::side][0]):
             near, far = (side * one for one in file.times_us[::side])
             asking = np.flatnonzero((starts < far) & (near < best))
-            if not len(asking) or not np.isin(hashes[asking], self._series_in.get(file, hashes)).any():
+            if not len(asking) or (file in self._series_in and not is_in(hashes[asking], self._series_in[file]).any()):
                 continue
             stored = self._read(file)
             if len(stored := stored[~among(stored, gone)] if len(gone) else stored):
@@ -145,7 +152,7 @@ class Draft:
                 windows[name] = np.asarray(column) if kind == "f8" else integers(column)
             if len(self._cached) == CACHED_FILES:
                 del self._cached[next(iter(self._cached))]
-            self._cached[file], self._series_in[file] = union(windows), _hashes(names)
+            self._cached[file], self._series_in[file] = union(windows), np.sort(_hashes(names))
         return self._cached[file]
 
     def _write(self, windows: Windows, replaced: Sequence[DataFile] = (), rows_max: float = np.inf) -> None:
@@ -158,7 +165,7 @@ class Draft:
             for name in (one for one in NUMBERS if one in self.table.columns):
                 columns[name] = pa.array(part[name], ARROW_TYPES[AGGREGATE[name]], is_unknown & (name in _ORDERED))
             self.files.append(file := self.table.write_arrow(pa.table(columns)))
-            self._series_in[file] = _hashes(names)
+            self._series_in[file] = np.sort(_hashes(names))
 
 
 def _hashes(names: Sequence[tuple[str, str]]) -> Integers:

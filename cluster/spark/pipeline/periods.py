@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
@@ -26,13 +27,14 @@ class Grid(NamedTuple):
     period: str
     timezone: str
     stamps: str = "start"
-    seam_us: int = BEGIN_US
-    """The first time that is not in the windows of an earlier grid. A window starts there, however short."""
+    former: Sequence[tuple[int, str, str]] = ()
+    """The end, time zone and stamps of earlier grids, in order. A window starts at each end, however short."""
 
     def moments(self, times: Integers) -> Integers:
         """Return what decides each reading's window: with `stamps: end`, the microsecond before its time."""
-        # A reading exactly at the seam stays on the side where the earlier grid has counted it.
-        is_earlier = np.where(times == whole_second(self.seam_us), times < self.seam_us, self.stamps == "end")
+        is_earlier = np.full(len(times), self.stamps == "end")
+        for end_us, _, stamps in reversed(self.former):
+            is_earlier[times <= end_us] = stamps == "end"
         return np.maximum(np.clip(times, BEGIN_US, END_US - 1) - is_earlier, BEGIN_US)
 
     def starts(self, moments: Integers) -> Integers:
@@ -67,12 +69,13 @@ class Grid(NamedTuple):
         return moment
 
     def _continues(self, moment: int) -> bool:
-        is_fixed = moment in (BEGIN_US, END_US, whole_second(self.seam_us))
+        is_fixed = moment in (BEGIN_US, END_US, *(end_us for end_us, _, _ in self.former))
         return not is_fixed and self._label(moment) == self._label(moment - self._step_us)
 
     def _label(self, moment: int) -> tuple[int, bool]:
         seconds = min(max(moment, BEGIN_US + DAY_US), END_US - DAY_US) // SECOND_US
-        local = datetime.fromtimestamp(seconds, ZoneInfo(self.timezone))
+        zone = next((zone for end_us, zone, _ in self.former if moment < end_us), self.timezone)
+        local = datetime.fromtimestamp(seconds, ZoneInfo(zone))
         clock_us = moment + (local.utcoffset() or timedelta()) // timedelta(microseconds=1)
         return clock_us // self._length_us, local.fold == 1 and self._length_us <= HOUR_US
 

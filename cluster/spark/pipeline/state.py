@@ -94,8 +94,8 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """The retention has deleted the rows before this time."""
     stale: list[tuple[int, int]] = []
     """For aggregates, the inclusive ranges of time whose windows must be computed again."""
-    seam_us: int | None = None
-    """For aggregates, where the present time zone takes over from windows whose rows have expired."""
+    former: list[tuple[int, str, str]] = []
+    """For aggregates, the end, `timezone` and `stamps` of earlier settings, which still apply where rows have expired."""
 
 
 class LogView(NamedTuple):

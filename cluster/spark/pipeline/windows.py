@@ -48,12 +48,16 @@ def blank(series: Integers, starts: Integers) -> Windows:
 
 def union(*parts: Windows) -> Windows:
     """Return each window once, from the first part that has it."""
-    windows = np.concatenate([NONE, *parts])
+    windows = np.concatenate([one.view(np.int64) for one in (NONE, *parts)]).view(_LAYOUT)  # not field by field
     return windows.take(np.unique(windows["id"], return_index=True)[1])
 
 
 def among(windows: Windows, others: Windows) -> NDArray[np.bool_]:
-    return np.searchsorted(others["id"], windows["id"]) < np.searchsorted(others["id"], windows["id"], "right")
+    return is_in(windows["id"], others["id"])
+
+
+def is_in(values: Integers, ordered: Integers) -> NDArray[np.bool_]:
+    return np.searchsorted(ordered, values) < np.searchsorted(ordered, values, "right")
 
 
 def aligned(windows: Windows, wanted: Windows) -> Windows:
@@ -115,7 +119,7 @@ def differ(one: Windows, other: Windows, names: Iterable[str]) -> NDArray[np.boo
     found = np.zeros(len(one), bool)
     for name in names:
         tolerance = 1e-13 if name in ("sum", "_resets", "increase") else 0
-        found |= ~np.isclose(one[name], other[name], tolerance, 0, equal_nan=True)
+        found |= ~np.isclose(one[name].copy(), other[name].copy(), tolerance, 0, equal_nan=True)
     return found
 
 
