@@ -49,6 +49,8 @@ RETENTIONS = ("delta.deletedFileRetentionDuration", "delta.logRetentionDuration"
 PROPERTIES = {
     "delta.checkpointInterval": "20",
     "delta.enableExpiredLogCleanup": "false",
+    # With delta-spark's default level, or without `isBlindAppend`, each new batch aborts a running DELETE or UPDATE.
+    "delta.isolationLevel": "WriteSerializable",
     **dict.fromkeys(RETENTIONS, f"interval {KEPT_HOURS} hours"),
 }
 ROW_GROUP_BYTES = 4 * 2**20
@@ -267,7 +269,10 @@ class Table:
         delta, now_ms, gone = self.delta, time.time_ns() // 10**6, {one.path for one in removed}
         actions = self._additions(added, changes_data=changes_data)
         actions += [RemoveAction(one.path, changes_data, now_ms, one.size, {}) for one in removed]
-        self._commit(state, lambda how: delta.create_write_transaction(actions, "append", delta.schema(), **how))
+        notes = {"isBlindAppend": BATCH in self.columns and not removed}
+        self._commit(
+            state, lambda how: delta.create_write_transaction(actions, "append", delta.schema(), **how), **notes
+        )
         if self._files is not None:
             self._files = [*(one for one in self._files if one.path not in gone), *added]
 
@@ -294,13 +299,14 @@ class Table:
         if not older and not self.is_foreign:
             self.delta.cleanup_metadata()
 
-    def _commit(self, state: State, commit: Callable[[dict[str, Any]], None]) -> None:
+    def _commit(self, state: State, commit: Callable[[dict[str, Any]], None], **notes: object) -> None:
         self.check()
         if self.exists and not self.is_latest():
             raise ConflictError(self.name)
         version, encoded = self.version + 1, msgspec.json.encode(state)
         marks = [Transaction(APPLICATION, version), Transaction(COPIES, self._write_copy(version, encoded))]
-        properties = CommitProperties({APPLICATION: encoded.decode()}, max_commit_retries=0, app_transactions=marks)
+        notes[APPLICATION] = encoded.decode()
+        properties = CommitProperties(notes, max_commit_retries=0, app_transactions=marks)
         try:
             commit({"commit_properties": properties})
         except DeltaError as error:
