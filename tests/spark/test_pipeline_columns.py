@@ -79,12 +79,14 @@ def test_the_aggregates_do_not_depend_on_the_order_even_in_a_full_table(lake, mo
 
 
 @pytest.mark.slow
-def test_a_round_writes_only_its_own_columns_with_one_job(lake, monkeypatch):
+def test_a_round_writes_only_its_own_columns_with_one_job(lake):
     table = TableSettings(filter="missing other")
-    load(lake, table, [{f"junk{one}": "x" for one in range(600)}], [{"temp": 1}, {"temp": "n/a"}])
+    load(lake, table, [{f"junk{one}": "x" for one in range(600)}], [{"temp": 1}], [{"temp": "n/a"}])
     context, before = lake.spark.sparkContext, set(Path(lake.to).glob("air/data-*/*"))
     context.setJobGroup("narrow", "")
-    status = load(lake, table, [{"temp": 2}, {"temp": "n/a"}], [{"other": 1}])
+    for batch in ([{"temp": 2}, {"temp": "n/a"}], [{"other": 1}]):
+        lake.publish(*batch)
+        status = lake.run()
     (file,) = set(Path(lake.to).glob("air/data-*/*")) - before
     assert pq.read_schema(file).names == [*columns.FIXED, "station", "temp"]
     assert len(context.statusTracker().getJobIdsForGroup("narrow")) == 1
@@ -93,7 +95,7 @@ def test_a_round_writes_only_its_own_columns_with_one_job(lake, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("width", [30, 60])
+@pytest.mark.parametrize("width", [14, 51])
 def test_a_wide_query_compiles(lake, monkeypatch, width):
     monkeypatch.setattr(tuning, "INTERPRETED_ROWS", 0)
     lake.spark.conf.set("spark.sql.codegen.fallback", "false")  # Spark then raises what it would log

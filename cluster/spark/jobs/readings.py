@@ -97,15 +97,17 @@ def _micros(value: Column) -> Column:
     return F.when((size >= COUNTER_MAX) & (size < 1e21), F.round(scaled.otherwise(value / 1_000)).cast("bigint"))
 
 
-def event_time(columns: ReadingColumns, own: Column | None = None) -> Column:
+def event_time(columns: ReadingColumns, own: Column | None = None, *, has_stamps: bool = True) -> Column:
     """Return the event time of a publication, taken from its time attribute if possible.
 
     A time that is missing, invalid or too far in the future falls back to the time at which the first broker accepted
-    the publication. `own` is a column that already holds `own_time`, which is otherwise evaluated twice.
+    the publication. `own` is a column that already holds `own_time`, which is otherwise evaluated twice. If no row has
+    one of `STAMPS`, `has_stamps=False` gives a much shorter expression.
     """
     own, offset_s = own_time(columns) if own is None else own, number(TIME_OFFSET)
     offset_us = F.when((offset_s > -OFFSET_MAX_S) & (offset_s < 0), F.round(offset_s * 1e6).cast("bigint")).otherwise(0)
-    return F.coalesce(F.when(~_is_ahead(own, columns), own), F.timestamp_micros(_first_accepted_us() + offset_us))
+    accepted = F.timestamp_micros(_first_accepted_us() + offset_us) if has_stamps else F.col("time_accepted")
+    return F.coalesce(F.when(~_is_ahead(own, columns), own), accepted)
 
 
 def _first_accepted_us() -> Column:

@@ -22,6 +22,7 @@ from cluster.language.filter import parse
 from cluster.output import evaluate
 from cluster.output.reader import Log
 from cluster.output.subscribed import subscribed_rows
+from cluster.reading_time import STAMPS
 from cluster.spark.pipeline import tuning
 from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared
 from cluster.spark.pipeline.delta import Table
@@ -30,15 +31,18 @@ from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, rows_in
 from cluster.spark.pipeline.state import Batch, State, next_batch, position
 from cluster.spark.pipeline.status import view_of
-from cluster.spark.pipeline.typed import Converter, shape_of
+from cluster.spark.pipeline.typed import Converter, Survey, shape_of
 from cluster.spark.segments import copied, read_ranges, replanning
 from cluster.spark.storage import SparkStorage
+from cluster.wire.content import CONTENT
 from cluster.wire.results import DERIVED_ATTRIBUTE
 
 TASK_ROWS = 100_000
 """A batch gets one task, and thus one file, for each of this many rows, or fewer."""
 GENERAL_BATCHES = 20
-"""After a large batch that a trial could not load, this many batches have no trial."""
+"""After a batch that a trial could not load, this many batches have no trial."""
+FUSED_LOOKUPS = 60
+"""A trial that looks up more values in each row is too long for one loop."""
 RESCUED_NAMES = 100
 
 logger = logging.getLogger(__name__)
@@ -72,10 +76,8 @@ class BatchLoader:
             nonlocal rows_max
             batch = next_batch(table.state, view_of(log, table.state), rows_max, time.time())
             rows_max, is_repeated = batch.rows or rows_max, next(attempts) > 0
-            count, shape = (
-                _survey(log, batch, settings) if 0 < batch.rows <= tuning.INTERPRETED_ROWS else (batch.rows, None)
-            )
-            if not count:
+            survey = _survey(log, batch, settings) if 0 < batch.rows <= tuning.INTERPRETED_ROWS else None
+            if not (count := survey.rows if survey else batch.rows):
                 return batch, batch.state, table.columns, []
             self._begin(f"table {table.name}: loading {batch.rows:,} rows")
             with SparkStorage(self._spark, log.disk) as source, ExitStack() as stack:
@@ -85,7 +87,7 @@ class BatchLoader:
                     # Compaction replaces a slot's last segment again and again, and may delete it during the queries.
                     # They therefore read a copy of the rows, which takes only one short scan of the files.
                     stack.enter_context(copied(rows))
-                return batch, *self.write(storage, table, settings, rows, table.columns, batch.state, count, shape)
+                return batch, *self.write(storage, table, settings, rows, table.columns, batch.state, count, survey)
 
         batch, state, columns, files = replanning(log, write)
         if state == table.state:
@@ -107,49 +109,19 @@ class BatchLoader:
         columns: Columns,
         state: State,
         count: int,
-        shape: Shape | None = None,
+        survey: Survey | None = None,
     ) -> tuple[State, Columns, list[DataFile]]:
-        """Write rows of the log as the batch that follows `state`, and return what to commit.
-
-        Args:
-            count: An upper bound of the number of rows that the table selects.
-            shape: If it is known, a shape that includes that of these rows.
-        """
+        """Write at most `count` rows of the log as the batch that follows `state`, and return what to commit."""
         tuning.tune(self._spark, count)
         number, tasks, rejected = state.batch + 1, count // TASK_ROWS + 1, []
         with strictly(self._spark, settings):
             converter = self._converters.get(table.name)
             if converter is None or converter.table != settings:
                 converter = self._converters[table.name] = Converter(self._spark, settings)
-            accepted, failed, others = converter.split(rows)
+            accepted, failed, others = converter.split(rows, survey)
 
-            def write(layout: Layout, shape: Shape, is_trial: bool) -> tuple[list[DataFile], Counter[str]]:
-                # Coalescing any earlier would make Spark copy every row's maps.
-                typed = converter.typed_rows(accepted, layout, shape, number, is_trial=is_trial).coalesce(tasks)
-                written = [one for one, _ in table.write(storage, typed)]
-                return written, rescued_in(table, written)
-
-            layout = known = converter.layout(columns, state.sources)
-            is_complete, earlier = shape is not None, self._shapes.setdefault(table.name, {})
-            is_trial = count > tuning.INTERPRETED_ROWS and self._general_batches.get(table.name, 0) < number
-            if not state.rows or not (is_complete or earlier):
-                sample = shape_of(accepted, is_sample=True)
-                layout = known.with_found(sample, settings)
-                _remember(earlier, sample, {settings.time, *layout.held})
-            shape = dict(earlier) if shape is None else shape
-            files, rescued = write(layout, shape, is_trial)
-            # Most rescues need no scan, because nothing that it could find would add a column.
-            possible = {name: shape[name] | {NUMERALS} for name in rescued if name in shape}
-            if rescued and (not is_complete or layout.with_found(possible, settings).columns != known.columns):
-                exact, tried = shape_of(accepted), layout
-                layout = known.with_found(exact, settings)
-                is_new = (
-                    _remember(earlier, exact, {settings.time, *layout.held}) and not is_complete
-                ) or layout.held != tried.held
-                if not is_new:
-                    self._general_batches[table.name] = number + GENERAL_BATCHES
-                if is_new or is_trial:
-                    files, rescued = write(layout, exact, False)
+            known = converter.layout(columns, state.sources)
+            layout, files, rescued = self._write_accepted(storage, table, accepted, known, state, count, survey)
             if failed is not None and rows_in(files) < count:
                 failed = converter.rejected_rows(failed, number).coalesce(tasks)
                 rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, failed)]
@@ -160,6 +132,56 @@ class BatchLoader:
             state = replace(state, rejected=state.rejected + rows_in(rejected), rejected_files=rejected)
         return replace(state, sources=layout.sources), layout.columns, files
 
+    def _write_accepted(
+        self,
+        storage: SparkStorage,
+        table: Table,
+        rows: DataFrame,
+        known: Layout,
+        state: State,
+        count: int,
+        survey: Survey | None,
+    ) -> tuple[Layout, list[DataFile], Counter[str]]:
+        converter, number = self._converters[table.name], state.batch + 1
+        # A content is never rescued, so nothing would show that it is missing from the shape.
+        settings, earlier = converter.table, self._shapes.setdefault(table.name, {CONTENT: {"strings"}})
+
+        def write(layout: Layout, shape: Shape, is_trial: bool) -> tuple[list[DataFile], Counter[str]]:
+            # Coalescing any earlier would make Spark copy every row's maps.
+            typed = converter.typed_rows(rows, layout, shape, number, is_trial=is_trial).coalesce(
+                count // TASK_ROWS + 1
+            )
+            is_short = is_trial and sum(map(len, shape.values())) <= FUSED_LOOKUPS and not settings.derive
+            tuning.fuse(self._spark, is_short and count > tuning.INTERPRETED_ROWS)
+            written = [one for one, _ in table.write(storage, typed)]
+            tuning.fuse(self._spark, False)
+            return written, rescued_in(table, written)
+
+        def learn(shape: Shape) -> Layout:
+            layout = known.with_found(shape, settings)
+            for name in shape.keys() & {settings.time, *STAMPS, *layout.held}:
+                earlier[name] = shape[name] | earlier.get(name, set())
+            return layout
+
+        tried = known if state.rows and (survey or len(earlier) > 1) else learn(shape_of(rows, is_sample=True))
+        shape, is_trial = (
+            survey.shape if survey else dict(sorted(earlier.items())),
+            self._general_batches.get(table.name, 0) < number,
+        )
+        files, rescued = write(tried, shape, is_trial)
+        if not rescued:
+            return tried, files, rescued
+        # Most rescues need no scan, because nothing that it could find would add a column.
+        layout, possible = tried, {name: shape[name] | {NUMERALS} for name in rescued if name in shape}
+        if is_trial or not survey or tried.with_found(possible, settings).columns != known.columns:
+            layout = learn(shape_of(rows))
+        is_new = layout.held != tried.held or (not survey and earlier != shape)
+        if not is_new:
+            self._general_batches[table.name] = number + GENERAL_BATCHES
+        if is_new or is_trial:
+            files, rescued = write(layout, shape if survey else earlier, False)
+        return layout, files, rescued
+
     def _limit_decoded_rows(self, log: Log, batch: Batch) -> None:
         """Make Spark decode fewer rows at a time if they are large, because its default can take gigabytes."""
         steps = [one.step for slot, offsets in batch.ranges.items() for one in log.segments(slot, *offsets)]
@@ -167,8 +189,7 @@ class BatchLoader:
         self._spark.conf.set("spark.sql.parquet.columnarReaderBatchSize", str(max(rows, 1)))
 
 
-def _survey(log: Log, batch: Batch, settings: TableSettings) -> tuple[int, Shape]:
-    """Return the number and the shape of the rows that a table's filter selects, without Spark."""
+def _survey(log: Log, batch: Batch, settings: TableSettings) -> Survey:
     selection, result = parse(settings.selection), parse(f"{DERIVED_ATTRIBUTE} is string").tree
     count, shape = 0, Shape()
     for slot, offsets in batch.ranges.items():
@@ -179,14 +200,7 @@ def _survey(log: Log, batch: Batch, settings: TableSettings) -> tuple[int, Shape
                 for one in MAPS:
                     for name in selected[one].keys.unique().to_pylist():
                         shape.setdefault(name, set()).add(one)
-    return count, shape
-
-
-def _remember(earlier: Shape, shape: Shape, names: set[str]) -> bool:
-    """Add these attributes of a shape to the shape of the earlier batches, and return whether it has grown."""
-    new = {name: maps for name, maps in shape.items() if not maps <= earlier.get(name, set()) and name in names}
-    earlier.update({name: maps | earlier.get(name, set()) for name, maps in new.items()})
-    return bool(new)
+    return Survey(count, count == batch.rows, shape)
 
 
 def with_rescued(state: State, rescued: Counter[str]) -> State:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from pyspark.sql import SparkSession
 
-from cluster.spark.session import QUERY_SETTINGS
+from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS
 
 INTERPRETED_ROWS = 5000
 """For up to this many rows, generating and compiling code takes longer than it saves."""
 SESSION = {
+    # Spark's planner is too large for the optimizing compiler to pay off, so only much hotter code gets it.
+    JAVA_OPTIONS: "-XX:+UseParallelGC -XX:Tier4InvocationThreshold=100000 -XX:Tier4CompileThreshold=300000",
     # These two serve only error messages and the web UI.
     "spark.python.sql.dataFrameDebugging.enabled": "false",
     "spark.sql.ui.explainMode": "simple",
@@ -17,6 +19,7 @@ SESSION = {
 SETTINGS = QUERY_SETTINGS | {
     "spark.sql.caseSensitive": "false",
     "spark.sql.codegen.hugeMethodLimit": "8000",  # the JVM only interprets a generated method that is longer
+    "spark.sql.constraintPropagation.enabled": "false",
     "spark.sql.timestampType": "TIMESTAMP_LTZ",
     "spark.sql.legacy.timeParserPolicy": "CORRECTED",
     "spark.sql.parquet.datetimeRebaseModeInWrite": "CORRECTED",
@@ -24,15 +27,16 @@ SETTINGS = QUERY_SETTINGS | {
 }
 
 
-def tune(spark: SparkSession, rows: int, *, is_short: bool = False) -> None:
-    """Prepare the session for a step that reads about this many rows.
-
-    Args:
-        is_short: Whether its query can be compiled into one loop, which must not exceed Java's 64 KB.
-    """
-    is_compiled = rows > INTERPRETED_ROWS
+def tune(spark: SparkSession, rows: int) -> None:
+    """Prepare the session for a step that reads about this many rows."""
     # A Connect server replaces a session that has been idle, and the new one has the server's settings.
     for name, value in SETTINGS.items():
         spark.conf.set(name, value)
-    spark.conf.set("spark.sql.codegen.wholeStage", is_compiled and is_short)
-    spark.conf.set("spark.sql.codegen.factoryMode", "FALLBACK" if is_compiled else "NO_CODEGEN")
+    spark.conf.set("spark.sql.codegen.factoryMode", "FALLBACK" if rows > INTERPRETED_ROWS else "NO_CODEGEN")
+    spark.conf.set("spark.sql.subexpressionElimination.enabled", rows > INTERPRETED_ROWS)
+    fuse(spark, False)
+
+
+def fuse(spark: SparkSession, is_fused: bool) -> None:
+    """Set whether a query that is compiled becomes one loop. That is faster, but a long one exceeds Java's 64 KB."""
+    spark.conf.set("spark.sql.codegen.wholeStage", is_fused)

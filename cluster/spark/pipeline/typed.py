@@ -4,13 +4,16 @@ Every value of an accepted row is stored: in its attribute's columns if it conve
 the map `_rescued`. The expressions cannot fail on any value, whether or not Spark is in ANSI mode.
 
 Each operation on a Column takes several calls to the JVM. The expressions that depend only on the settings are
-therefore built once, and those that depend on a batch are SQL text.
+therefore built once, and those that depend on a batch are SQL text. Planning takes most of a small batch's time, so
+a query omits whatever the batch's shape rules out.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
+from functools import cache
+from typing import NamedTuple
 
 from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
@@ -19,8 +22,9 @@ from cluster.config.pipeline import TableSettings
 from cluster.devices import FALLBACKS
 from cluster.language import tree
 from cluster.language.text import tree_of_text
+from cluster.reading_time import STAMPS
 from cluster.readings.reading import ReadingColumns
-from cluster.spark.attributes import number, text
+from cluster.spark.attributes import text
 from cluster.spark.devices import is_reading, name_part
 from cluster.spark.filters import filter_column, is_result, truth
 from cluster.spark.jobs.readings import event_time, own_time, usual_time
@@ -66,6 +70,14 @@ def literal(value: str) -> str:
     return "'" + re.sub(r"[\x00-\x1f'\\$]", lambda one: rf"\u{ord(one[0]):04x}", value) + "'"
 
 
+class Survey(NamedTuple):
+    """What the driver has found out about the rows of a small batch that a table's filter selects."""
+
+    rows: int
+    is_all: bool
+    shape: Shape
+
+
 class Converter:
     """Builds the queries of a table. Create and use it within `derived.strictly`."""
 
@@ -74,17 +86,14 @@ class Converter:
         self._derived = {name: derived_type(spark, table, name) for name in table.derive}
         self._tests: tuple[Column, Column | None] | None = None
         self._is_reading = is_reading()
-        self._own = own_time(reading)
         labels = [name for name, kind in self._declared.items() if kind == "string"]
         self._labels = {name: f"label{place}" for place, name in enumerate(labels)}
-        texts = {at: name_part(name) if name in table.keys else text(F.lit(name)) for name, at in self._labels.items()}
-
-        def prepared(own: Column) -> dict[str, Column]:
-            time = event_time(reading, own)
-            return {TIME: time, "is_timed": own == time, **texts}
-
-        self._untimed, self._timed = prepared(F.lit(None).cast("timestamp")), prepared(F.col("own"))
-        self._usual = prepared(usual_time(number(F.lit(table.time)), F.col("strings")[table.time]))
+        self._texts = {
+            at: name_part(name) if name in table.keys else text(F.lit(name)) for name, at in self._labels.items()
+        }
+        self._own = own_time(reading)
+        self._usual = cache(lambda count, written: usual_time(F.expr(count), F.expr(written)))
+        self._time = cache(lambda own, has_stamps: event_time(reading, F.expr(own), has_stamps=has_stamps))
 
     def layout(self, columns: Columns, sources: Sources) -> Layout:
         """Return a table's layout with the declared and the derived columns."""
@@ -95,7 +104,7 @@ class Converter:
             layout.add(DERIVED + name, kind, is_suffixed=name in inputs_of(self.table.derive[name], self.table))
         return layout
 
-    def split(self, log: DataFrame) -> tuple[DataFrame, DataFrame | None, DataFrame | None]:
+    def split(self, log: DataFrame, survey: Survey | None) -> tuple[DataFrame, DataFrame | None, DataFrame | None]:
         """Return the selected rows that are accepted, that fail an expectation, and that are no readings."""
         expected = {name: tree_of_text(one) for name, one in self.table.expect.items()}
         # Numeric text becomes a number in the table, so it must not escape an expectation.
@@ -114,8 +123,8 @@ class Converter:
                 filter_column(self.table.selection, log) & ~is_result(),
                 F.coalesce(*failures) if failures else None,
             )
-        rows, failed, others = log.where(self._tests[0]), self._tests[1], None
-        if self.table.messages != "all":
+        rows, failed, others = log if survey and survey.is_all else log.where(self._tests[0]), self._tests[1], None
+        if self.table.messages != "all" and (not survey or CONTENT in survey.shape):
             rows, others = rows.where(self._is_reading), rows.where(~self._is_reading)
         if failed is None:
             return rows, None, others
@@ -127,18 +136,11 @@ class Converter:
 
         Args:
             is_trial: Only mark `_rescued` in the rows that have a value to rescue or an unusual time. The result must
-                be discarded if there is one. Spark can compile this query into one loop, but not the complete one.
+                be discarded if there is one. This query is much shorter, so it is planned and run faster.
         """
-        values, stored = _origin(batch), {CONTENT: [f"isnotnull(strings[{literal(CONTENT)}])"]}
-        if self.table.time in shape:
-            rows = (
-                rows.withColumns(self._usual)
-                if is_trial
-                else rows.withColumn("own", self._own).withColumns(self._timed)
-            )
-            stored[self.table.time] = ["is_timed"]
-        else:
-            rows = rows.withColumns(self._untimed)
+        rows, values = self._prepared(rows, shape, is_trial), _origin(batch)
+        stored = {CONTENT: [f"isnotnull(strings[{literal(CONTENT)}])"], self.table.time: [f"own = {TIME}"]}
+        stored = {name: tests for name, tests in stored.items() if name in shape}
         for name in dict.fromkeys((*self.table.keys, *shape)):
             held, maps = layout.held.get(name, {}), shape.get(name, ())
             for kind in [self._declared[name]] if name in self._declared else held:
@@ -164,8 +166,19 @@ class Converter:
         maps.append("map_from_arrays(nulls, transform(nulls, name -> string(NULL)))")
         members = ", ".join(f"regexp_extract(to_json({one}), '(?s)[{{](.*)[}}]', 1)" for one in maps)
         attributes = f"'{{' || array_join(array_remove(array({members}), ''), ',') || '}}' AS attributes"
-        timed = rows.withColumn("own", self._own).withColumns(self._timed)
+        timed = rows.withColumn("own", self._own).withColumn(TIME, self._time("own", True))
         return timed.selectExpr(*(f"{one} AS {name}" for name, one in _origin(batch).items()), _EXPECTATION, attributes)
+
+    def _prepared(self, rows: DataFrame, shape: Shape, is_trial: bool) -> DataFrame:
+        """Add the row's time, the device's `own` time if the shape has one, and the declared text columns."""
+        own, name, texts = "timestamp(NULL)", literal(self.table.time), self._texts
+        if maps := shape.get(self.table.time):
+            count = _first([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
+            written = _first([f"strings[{name}]"] * ("strings" in maps))
+            rows, own = rows.withColumn("own", self._usual(count, written) if is_trial else self._own), "own"
+        if CONTENT not in shape and not any(shape.get(one, set()) & {"numbers", "integers"} for one in self._labels):
+            texts = {at: F.expr(f"strings[{literal(one)}]") for one, at in self._labels.items()}
+        return rows.withColumns({TIME: self._time(own, not shape.keys().isdisjoint(STAMPS)), **texts})
 
     def _value(self, name: str, kind: str, maps: Collection[str]) -> str:
         """Return an attribute with that type, null where `maps` lack it or it does not convert without loss."""

@@ -22,7 +22,7 @@ from cluster.spark.pipeline.loading import rescued_in, with_rescued
 from cluster.spark.pipeline.periods import BEGIN_US, Grid, expiry_us
 from cluster.spark.pipeline.state import State, first_state, with_changes
 from cluster.spark.pipeline.status import view_of
-from cluster.spark.pipeline.tuning import tune
+from cluster.spark.pipeline.tuning import INTERPRETED_ROWS, fuse, tune
 from cluster.spark.storage import SparkStorage
 
 Report = Callable[[str], None]
@@ -83,7 +83,8 @@ def recount(table: Table, rejected: Table, report: Report) -> None:
 def merge(storage: SparkStorage, table: Table, settings: TableSettings, report: Report) -> None:
     if small := to_merge(table.files()):
         report(f"table {table.name}: merging {rows_in(small):,} rows")
-        tune(storage.spark, rows_in(small), is_short=True)
+        tune(storage.spark, rows_in(small))
+        fuse(storage.spark, rows_in(small) > INTERPRETED_ROWS)
         columns = table.columns_in(small)
         order = [F.to_date(TIME), *(f"`{key}`" for key in settings.keys if key in columns), TIME]
         rows = table.read(storage, small, columns).coalesce(1).sortWithinPartitions(*order)
