@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -198,13 +199,15 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
     """
     plan = await plan_reload(cluster, path)
     await asyncio.to_thread(check_files, plan.config)
-    problems = await asyncio.to_thread(check_derived, plan.config.pipeline) if PIPELINE_TABLES in plan.live else []
+    for warning in await asyncio.to_thread(check_derived, plan.config.pipeline) if PIPELINE_TABLES in plan.live else ():
+        logging.getLogger("kittiwake").warning("%s", warning)
     admin = admin_of(await asyncio.to_thread(run_file_of, cluster), config=cluster)
     values = values_by_key(msgspec.to_builtins(plan.config)) | {POLICY: plan.policy}
     # The sinks have their own file, which keeps their secrets out of the coordinator's state.
     state = await admin.configuration({key: values.get(key) for key in plan.live if not key.startswith("sinks.")})
     if not cluster.is_detached:
         (cluster.directory / MARKER_FILE).write_text(f"{state['version']}\n", encoding="utf-8")
+    problems = []
     if any(key.startswith(("sinks.", "client_port.tls.")) for key in plan.live):
         revision = await asyncio.to_thread(request_reload, cluster, plan.config.sinks)
         if not await wait_for_start(admin, revision):

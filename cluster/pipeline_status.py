@@ -21,7 +21,7 @@ class TableStatus(msgspec.Struct, kw_only=True):
     rescued_values: dict[str, int] = {}
     """Their number for each of the last 100 attributes that had one. The latest attribute is last."""
     rescued_attributes: int = 0
-    """How many attributes have entered that list."""
+    """How many attributes have had their first rescued value."""
     not_readings: int = 0
     """Messages that the filter selected, and that were left out because they are no readings."""
     rejected: int = 0

@@ -11,7 +11,7 @@ from cluster.config.pipeline import PipelineSettings
 from cluster.errors import ConfigError, SparkError
 
 CHECK_S = 180.0
-_INVALID = 3
+_STARTED = b"\0"
 
 
 def check_derived(pipeline: PipelineSettings | None) -> list[str]:
@@ -23,9 +23,12 @@ def check_derived(pipeline: PipelineSettings | None) -> list[str]:
         done = subprocess.run(command, input=given, capture_output=True, timeout=CHECK_S, check=False)
     except subprocess.TimeoutExpired:
         raise ConfigError(f"pipeline.tables: Spark has not checked `derive` within {CHECK_S:.0f} s") from None
-    if done.returncode == _INVALID:
-        raise ConfigError(done.stdout.decode(errors="replace").splitlines()[-1])
-    return ["pipeline.tables: `derive` is not checked, because Spark does not start here"] if done.returncode else []
+    if _STARTED not in done.stdout:
+        return ["pipeline.tables: `derive` is not checked, because Spark does not start here"]
+    if done.returncode:
+        reason = done.stdout.partition(_STARTED)[2] or b"pipeline.tables: cannot check `derive`: " + done.stderr[-500:]
+        raise ConfigError(reason.decode(errors="replace"))
+    return []
 
 
 def _main() -> None:
@@ -34,7 +37,8 @@ def _main() -> None:
 
     pipeline = msgspec.json.decode(sys.stdin.buffer.read(), type=PipelineSettings)
     master = "local" if (pipeline.spark or "").startswith("spark://") else pipeline.spark  # it needs no executors
-    spark = session("kittiwake-check", master=master, **SETTINGS_FOR_FEW)
+    spark = session("kittiwake-check", master=master, java=None, **SETTINGS_FOR_FEW)
+    sys.stdout.buffer.write(_STARTED)
     for name, table in pipeline.tables.items():
         try:
             with strictly(spark, table):
@@ -42,7 +46,7 @@ def _main() -> None:
                     derived_type(spark, table, column)
         except SparkError as error:
             sys.stdout.buffer.write(f"pipeline.tables.{name}.{error}".encode())
-            sys.exit(_INVALID)
+            sys.exit(1)
 
 
 if __name__ == "__main__":

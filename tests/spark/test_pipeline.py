@@ -74,7 +74,7 @@ def test_the_short_query_gives_the_general_result_or_marks_the_row(lake):
         read_segments(SparkStorage(lake.spark, log.disk), log.segments()),
         typed.Converter(lake.spark, table),
     )
-    given = rows, converter.layout(FIXED, {}), typed.shape_of(rows), 1
+    given = rows, converter.layout(FIXED, {}), typed.shape_of(rows, table), 1
     short, general = (converter.typed_rows(*given, is_trial=one).collect() for one in (True, False))
     assert short[: len(plain)] == general[: len(plain)]
     assert all(row["_rescued"] for row in short[len(plain) :])

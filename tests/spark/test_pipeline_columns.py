@@ -72,7 +72,7 @@ def test_the_aggregates_do_not_depend_on_the_order_even_in_a_full_table(lake, mo
     )
     rows = [{name: one} for name in ("a", "A", "a b", "a_b", "a_number", "quantity") for one in sent]
     rows += [{"quantity": one, "a": 5, "A": 6} for one in ("a", "other")]
-    rows += [{"device": one, "a": 7} for one in (28, "28", "1.50")]
+    rows += [{"device": one, "a": 7} for one in (28, "28", "1.50", 2**60)]
     rng.shuffle(rows)
     load(lake, HOURLY, rows[:2], rows[2:9], rows[9:])
     lake.check()
@@ -113,6 +113,13 @@ def test_messages_that_are_no_readings_are_counted_and_get_no_columns(lake):
     )
     assert (status.rows, status.not_readings) == (1, 1)
     assert "value" not in lake.rows()[0]
+
+
+@pytest.mark.slow
+def test_a_rejected_row_keeps_the_name_that_its_side_topic_implies(lake):
+    mark = f'-{ABOUT_HEADS[0]}{{"kind":"reading","names":{{"station":"anna"}}}}}}\n'
+    load(lake, TableSettings(expect={"near": "acc < 100"}), [{"acc": 500, CONTENT: mark}])
+    assert lake.rows("air_rejected")[0]["attributes"] == '{"acc":500,"station":"anna"}'
 
 
 @pytest.mark.slow

@@ -51,6 +51,7 @@ _SPACE = r"[ \t-\r]*"
 _EXACT = "|".join(
     rf"{str(2**53)[:at]}[0-{int(one) - 1}]\d{{{15 - at}}}" for at, one in enumerate(str(2**53)) if int(one)
 )
+"""The integers of 16 digits below 2**53, by the first digit in which they differ from it."""
 DECIMAL = rf"\A{_SPACE}[+-]?((\d{{1,15}}(\.\d*)?|\.\d+)([eE][+-]?\d{{1,3}})?|{_EXACT}){_SPACE}\z"
 """Numeric text, except integers from 2**53, which a double may not hold."""
 IDENTIFIER = rf"\A{_SPACE}({CODE.pattern}){_SPACE}\z"
@@ -135,6 +136,14 @@ def clashing(columns: Columns, table: TableSettings, sources: Sources) -> list[s
     """Return the settings that declare another type than that of the attribute's first column."""
     firsts = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).held.items()}
     return [f"columns.{name}" for name, kind in declared(table).items() if firsts.get(name, kind) != kind]
+
+
+def rebuilt(columns: Columns, table: TableSettings, sources: Sources) -> Layout:
+    """Keep the columns for a rebuild, except those of retyped attributes and of expressions that are gone."""
+    gone = {one.removeprefix("columns.") for one in clashing(columns, table, sources)}
+    gone |= {one for one in sources.values() if one.startswith(DERIVED) and one[1:] not in table.derive}
+    kept = {name: kind for name, kind in columns.items() if sources.get(name, name) not in gone}
+    return Layout(with_declared(FIXED | kept, table), {name: one for name, one in sources.items() if name in kept})
 
 
 def _is_legal(name: str) -> bool:

@@ -24,7 +24,13 @@ FAILED_PREFIX, FAILED = "derive.", "failed"
 def inputs_of(expression: str, table: TableSettings) -> Columns:
     """Return the types of the attributes that an expression may use. Every word counts, as unused ones cost nothing."""
     names = (word or quoted.replace("``", "`") for quoted, word in re.findall(r"`((?:``|[^`])+)`|(\w+)", expression))
-    return {name: declared(table).get(name, "double") for name in names} | {TIME: "timestamp"}
+    kinds = {table.time: "timestamp", **declared(table)}
+    return {name: kinds.get(name, "double") for name in names} | {TIME: "timestamp"}
+
+
+def corrected(table: TableSettings) -> set[str]:
+    """Return the attributes from which a column of the same name is derived, which replaces them in the aggregates."""
+    return {name for name, expression in table.derive.items() if name in inputs_of(expression, table)}
 
 
 def identifier(name: str) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import itertools
 import logging
 import time
+import zlib
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -26,7 +27,7 @@ from cluster.reading_time import STAMPS
 from cluster.spark.pipeline import tuning
 from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared
 from cluster.spark.pipeline.delta import Table
-from cluster.spark.pipeline.derived import strictly
+from cluster.spark.pipeline.derived import corrected, strictly
 from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, rows_in
 from cluster.spark.pipeline.state import Batch, State, next_batch, position
@@ -43,7 +44,7 @@ GENERAL_BATCHES = 20
 """After a batch that a trial could not load, this many batches have no trial."""
 FUSED_LOOKUPS = 60
 """A trial that looks up more values in each row is too long for one loop."""
-RESCUED_NAMES = 100
+RESCUED_NAMES, RESCUED_HASHES = 100, 2000
 
 logger = logging.getLogger(__name__)
 
@@ -130,6 +131,9 @@ class BatchLoader:
         if files or rejected:
             state = replace(with_rescued(state, rescued), batch=number, rows=state.rows + rows_in(files))
             state = replace(state, rejected=state.rejected + rows_in(rejected), rejected_files=rejected)
+            active = {name for name, batches in state.corrected.items() if len(batches) % 2}
+            toggled = {name: [*state.corrected.get(name, ()), number] for name in active ^ corrected(settings)}
+            state = replace(state, corrected=state.corrected | toggled)
         return replace(state, sources=layout.sources), layout.columns, files
 
     def _write_accepted(
@@ -163,7 +167,9 @@ class BatchLoader:
                 earlier[name] = shape[name] | earlier.get(name, set())
             return layout
 
-        tried = known if state.rows and (survey or len(earlier) > 1) else learn(shape_of(rows, is_sample=True))
+        tried = (
+            known if state.rows and (survey or len(earlier) > 1) else learn(shape_of(rows, settings, is_sample=True))
+        )
         shape, is_trial = (
             survey.shape if survey else dict(sorted(earlier.items())),
             self._general_batches.get(table.name, 0) < number,
@@ -174,7 +180,7 @@ class BatchLoader:
         # Most rescues need no scan, because nothing that it could find would add a column.
         layout, possible = tried, {name: shape[name] | {NUMERALS} for name in rescued if name in shape}
         if is_trial or not survey or tried.with_found(possible, settings).columns != known.columns:
-            layout = learn(shape_of(rows))
+            layout = learn(shape_of(rows, settings))
         is_new = layout.held != tried.held or (not survey and earlier != shape)
         if not is_new:
             self._general_batches[table.name] = number + GENERAL_BATCHES
@@ -207,7 +213,9 @@ def with_rescued(state: State, rescued: Counter[str]) -> State:
     values = dict(state.rescued_values)
     for name, count in rescued.items():
         values[name[:NAME_MAX]] = values.pop(name[:NAME_MAX], 0) + count
-    state = replace(state, rescued_attributes=state.rescued_attributes + len(values) - len(state.rescued_values))
+    new = {zlib.crc32(name.encode()) for name in rescued}.difference(state.rescued_hashes)
+    hashes = [*state.rescued_hashes, *new][-RESCUED_HASHES:]
+    state = replace(state, rescued_attributes=state.rescued_attributes + len(new), rescued_hashes=hashes)
     return replace(
         state, rescued=state.rescued + rescued.total(), rescued_values=dict([*values.items()][-RESCUED_NAMES:])
     )

@@ -15,16 +15,17 @@ import pyarrow.compute as pc
 
 from cluster.config.pipeline import TableSettings
 from cluster.devices import FALLBACKS
-from cluster.spark.pipeline.columns import DECIMAL, DERIVED, FIXED, IDENTIFIER, RESCUED, Sources
+from cluster.spark.pipeline.columns import BATCH, DECIMAL, DERIVED, FIXED, IDENTIFIER, RESCUED, Sources
+from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import reading_columns
 
 Places = npt.NDArray[np.intp]
 Numbers = npt.NDArray[np.float64]
 
 
-def quantities(rows: pa.Table, sources: Sources, table: TableSettings) -> Iterator[tuple[str, Places, Numbers]]:
+def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[tuple[str, Places, Numbers]]:
     """Yield each quantity once, with the indices of the rows that have a reading of it, and their values."""
-    reading, stored = reading_columns(table), _stored(rows, sources)
+    reading, stored = reading_columns(table), _stored(rows, state.sources)
     named, has_one = np.full(len(rows), None), np.zeros(len(rows), np.bool_)
     for places, values in stored.get(reading.quantity, ()):
         named[places] = values.to_numpy(zero_copy_only=False)
@@ -37,6 +38,9 @@ def quantities(rows: pa.Table, sources: Sources, table: TableSettings) -> Iterat
         for places, values in () if name in table.keys or table.columns.get(name) == "string" else stored.get(name, ()):
             counts = np.full(len(places), name not in reading.not_measured)
             counts[has_one[places]] = named[places[has_one[places]]] == name
+            if name in state.corrected and BATCH in rows.column_names:
+                batches = np.asarray(rows[BATCH].fill_null(0))[places]
+                counts &= np.searchsorted(state.corrected[name], batches, "right") % 2 == 0
             if counts.any() and not (name in FALLBACKS and values.type == pa.string()):
                 parts.append((places, np.where(counts, _numbers(values), np.nan)))
         if parts:

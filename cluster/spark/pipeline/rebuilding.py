@@ -22,7 +22,7 @@ from cluster.output.reader import Log
 from cluster.spark.attributes import any_of
 from cluster.spark.devices import is_reading
 from cluster.spark.filters import filter_column
-from cluster.spark.pipeline.columns import FIXED, attributes_of, with_declared
+from cluster.spark.pipeline.columns import FIXED, attributes_of, rebuilt, with_declared
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, rows_in
@@ -78,8 +78,9 @@ def rebuild(
     # If an older copy has replaced the log, any of its rows may be new.
     formers = [("false", True)] if any(end < offsets.get(slot, 0) for slot, end in ends.items()) else old.selections
     is_reselected = any(one != selection for one in formers)
-    state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources={}, is_counted=True)
-    columns, files, rejected_files = with_declared(FIXED, settings), list[DataFile](), list[DataFile]()
+    kept = rebuilt(table.columns, settings, old.sources)
+    state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=kept.sources, is_counted=True)
+    columns, files, rejected_files = kept.columns, list[DataFile](), list[DataFile]()
 
     def logged(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
         slots = log.slots()

@@ -110,7 +110,7 @@ class Scanner:
         # The rows are sorted once for all quantities. A reading is then the complex number (rank, value), where rows
         # with the same key and time share a rank, because NumPy sorts such nearly ordered pairs in linear time.
         readings, positions = {}, np.argsort(order)
-        for quantity, places, values in quantities(rows, self.table.state.sources, self.settings):
+        for quantity, places, values in quantities(rows, self.table.state, self.settings):
             ordered = np.full(len(rows), np.nan)
             ordered[positions[places]] = values
             there = ~np.isnan(ordered)
@@ -130,6 +130,10 @@ class Scanner:
     def _devices(self, rows: pa.Table) -> tuple[list[str], Integers]:
         """Return the names of the devices, and each row's index in that list."""
         keys, fallback, sources = self.settings.keys, self.settings.fallback is not False, self.table.state.sources
+        for name in {*keys, *FALLBACKS} if RESCUED in rows.column_names else ():
+            rescued, sources = pc.map_lookup(rows[RESCUED], name, "first"), sources | {f"rescued {name}": name}
+            if rescued.null_count < len(rows):  # a boolean names no device
+                rows = rows.add_column(0, f"rescued {name}", pc.replace_substring_regex(rescued, "^(true|false)$", ""))
         found, places = distinct(rows, [one for one in rows.column_names if sources.get(one, one) in keys + FALLBACKS])
         names: dict[str, int] = {}
         indexes = []

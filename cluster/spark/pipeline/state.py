@@ -71,6 +71,10 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     rescued_attributes: int = 0
     not_readings: int = 0
     """These three are as in `TableStatus`."""
+    rescued_hashes: list[int] = []
+    """The CRC-32 of the latest attributes that `rescued_attributes` has counted."""
+    corrected: dict[str, list[int]] = {}
+    """For an attribute, the batches at which a derived column has alternately begun and ceased to replace it."""
     sources: dict[str, str] = {}
     """See `columns.Sources`."""
     rejected: int = 0

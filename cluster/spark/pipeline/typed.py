@@ -43,7 +43,15 @@ from cluster.spark.pipeline.columns import (
     Sources,
     declared,
 )
-from cluster.spark.pipeline.derived import FAILED, FAILED_PREFIX, derived_type, guarded, identifier, inputs_of
+from cluster.spark.pipeline.derived import (
+    FAILED,
+    FAILED_PREFIX,
+    corrected,
+    derived_type,
+    guarded,
+    identifier,
+    inputs_of,
+)
 from cluster.wire.content import CONTENT
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
@@ -53,6 +61,7 @@ SHAPE_MAX = 100_000
 """The driver collects this many names of a batch. The values of any others are rescued."""
 ORIGIN = {"_publisher": "publisher", "_accepted": "time_accepted", "_slot": "slot", "_offset": "offset"}
 _INTEGER = r"\A\s*[+-]?\d{1,19}\s*\z"
+_NAMES = " || ".join(f"map_keys({one})" for one in MAPS)
 _EXPECTATION = "expectation"
 
 
@@ -91,6 +100,8 @@ class Converter:
         self._texts = {
             at: name_part(name) if name in table.keys else text(F.lit(name)) for name, at in self._labels.items()
         }
+        naming = dict.fromkeys((*table.keys, *FALLBACKS))
+        self._implied = F.create_map(*(part for name in naming for part in (F.lit(name), name_part(name))))
         self._own = own_time(reading)
         self._usual = cache(lambda count, written: usual_time(F.expr(count), F.expr(written)))
         self._time = cache(lambda own, has_stamps: event_time(reading, F.expr(own), has_stamps=has_stamps))
@@ -101,7 +112,7 @@ class Converter:
         for name, kind in self._declared.items():
             layout.add(name, kind)
         for name, kind in self._derived.items():
-            layout.add(DERIVED + name, kind, is_suffixed=name in inputs_of(self.table.derive[name], self.table))
+            layout.add(DERIVED + name, kind, is_suffixed=name in corrected(self.table))
         return layout
 
     def split(self, log: DataFrame, survey: Survey | None) -> tuple[DataFrame, DataFrame | None, DataFrame | None]:
@@ -161,12 +172,15 @@ class Converter:
         return rows.selectExpr(*(f"{values[name]} AS {identifier(name)}" for name in layout.columns if name in values))
 
     def rejected_rows(self, rows: DataFrame, batch: int) -> DataFrame:
-        """Return rejected rows with their attributes as a JSON object."""
+        """Return rejected rows with their attributes as a JSON object, and the names that a side topic implies."""
         maps = [f"map_filter({one}, (name, one) -> {_IS_VISIBLE})" for one in MAPS]
         maps.append("map_from_arrays(nulls, transform(nulls, name -> string(NULL)))")
+        maps.append(
+            f"map_filter(implied, (name, one) -> isnotnull(one) AND NOT array_contains({_NAMES} || nulls, name))"
+        )
         members = ", ".join(f"regexp_extract(to_json({one}), '(?s)[{{](.*)[}}]', 1)" for one in maps)
         attributes = f"'{{' || array_join(array_remove(array({members}), ''), ',') || '}}' AS attributes"
-        timed = rows.withColumn("own", self._own).withColumn(TIME, self._time("own", True))
+        timed = rows.withColumns({"own": self._own, "implied": self._implied}).withColumn(TIME, self._time("own", True))
         return timed.selectExpr(*(f"{one} AS {name}" for name, one in _origin(batch).items()), _EXPECTATION, attributes)
 
     def _prepared(self, rows: DataFrame, shape: Shape, is_trial: bool) -> DataFrame:
@@ -183,6 +197,8 @@ class Converter:
     def _value(self, name: str, kind: str, maps: Collection[str]) -> str:
         """Return an attribute with that type, null where `maps` lack it or it does not convert without loss."""
         real, integer, flag, written = (f"{one}[{literal(name)}]" for one in MAPS)
+        if kind == "timestamp":
+            return TIME
         if kind == "double":
             ways = {"numbers": _below(real), "integers": _below(f"double({integer})", 2**53)}
             if name in self._declared:
@@ -217,7 +233,7 @@ class Converter:
         return rows, passed | {RESCUED: f"IF(size({rescued}) > 0, {rescued}, NULL)"}
 
 
-def shape_of(rows: DataFrame, *, is_sample: bool = False) -> Shape:
+def shape_of(rows: DataFrame, table: TableSettings, *, is_sample: bool = False) -> Shape:
     """Return the attributes of all rows or of the first ones, in the order of their first appearance."""
     maps = ", ".join(f"map_keys({one})" for one in (*MAPS, f"map_filter(strings, (name, one) -> {_is_numeral('one')})"))
     rows, first = (
@@ -227,7 +243,10 @@ def shape_of(rows: DataFrame, *, is_sample: bool = False) -> Shape:
     if not is_sample:  # rows share few sets of names, so grouping them first is much cheaper than exploding every row
         rows = rows.groupBy("lists").agg(first)
     rows = rows.selectExpr("at", "posexplode(lists)").selectExpr("explode(col) AS name", "pos", "at")
-    rows = rows.limit(SAMPLE_VALUES) if is_sample else rows.groupBy("name", "pos").agg(first).limit(SHAPE_MAX)
+    if not is_sample:  # the limit must not change a row's time or device
+        needed = F.col("name").isin(table.time, CONTENT, *declared(table), *FALLBACKS, *STAMPS)
+        rows = rows.groupBy("name", "pos").agg(first).orderBy(~needed)
+    rows = rows.limit(SAMPLE_VALUES if is_sample else SHAPE_MAX)
     shape: Shape = {}
     for name, place, _ in sorted(rows.collect(), key=lambda one: (one[2] or 0, one[0])):
         shape.setdefault(name, set()).update({[*MAPS][place]} if place < len(MAPS) else {"strings", NUMERALS})
@@ -258,7 +277,7 @@ def _rescued(is_stored: dict[str, str], is_trial: bool) -> str:
     if is_trial:
         return f"IF({has_more}, map('', ''), NULL)"
     stored = ", ".join(f"IF({one}, {literal(name)}, NULL)" for name, one in is_stored.items())
-    names = f"array_except({' || '.join(f'map_keys({one})' for one in MAPS)}, array({stored}))"
+    names = f"array_except({_NAMES}, array({stored}))"
     value = _first([f"string({one}[name])" for one in MAPS])
     entries = f"transform(filter({names}, name -> {_IS_VISIBLE}), name -> (name, {value}))"
     return f"IF({has_more}, map_from_entries(get(filter(array({entries}), one -> size(one) > 0), 0)), NULL)"

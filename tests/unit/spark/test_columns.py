@@ -1,14 +1,44 @@
 """The columns that attributes get, and the readings that a table's rows have."""
 
 import re
+from collections import Counter
 
 import pyarrow as pa
 import pytest
 
+from actors.commands.pipeline import _lines
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
-from cluster.spark.pipeline.columns import DECIMAL, FIXED, Layout, attributes_of, with_declared
+from cluster.pipeline_status import PipelineReport, TableStatus
+from cluster.spark.pipeline.columns import DECIMAL, FIXED, Layout, attributes_of, rebuilt, with_declared
+from cluster.spark.pipeline.loading import with_rescued
 from cluster.spark.pipeline.quantities import quantities
+from cluster.spark.pipeline.state import State
+
+
+def readings(rows, **state):
+    found = quantities(rows, State(generation="", definition={}, **state), TableSettings())
+    return {name: (list(places), list(values)) for name, places, values in found}
+
+
+def test_a_corrected_attribute_counts_only_in_the_batches_without_its_expression():
+    rows = pa.table({"_batch": [1, 2, 3, 4], "t": [1.0, -127, 3, 4], "t_derived": [None, None, 30.0, None]})
+    assert readings(rows, sources={"t_derived": "\0t"}, corrected={"t": [2, 4]}) == {"t": ([0, 2, 3], [1, 30, 4])}
+
+
+def test_a_rebuild_changes_only_the_columns_whose_settings_have_changed():
+    columns = FIXED | {"a": "string", "a_number": "double", "b": "string", "b_number": "double", "c": "double"}
+    kept = rebuilt(columns, TableSettings(columns={"b": "double"}), {"a_number": "a", "b_number": "b", "c": "\0c"})
+    assert attributes_of(kept.columns) == {"a": "string", "a_number": "double", "station": "string", "b": "double"}
+    assert kept.sources == {"a_number": "a"}
+
+
+def test_an_attribute_is_newly_rescued_once_and_the_status_names_it():
+    state, rescued = State(generation="", definition={}), Counter(f"a{one}" for one in range(300))
+    state = with_rescued(with_rescued(with_rescued(state, rescued), rescued), Counter(["Flow Rate"]))
+    assert (state.rescued, state.rescued_attributes) == (601, 301)
+    report = PipelineReport(tables=[TableStatus(name="air", rescued_values=state.rescued_values)])
+    assert _lines(report)[2].startswith("table air has rescued 'Flow Rate' (1), 'a299' (2), ")
 
 
 def test_names_that_delta_lake_refuses_are_replaced():
@@ -44,5 +74,4 @@ def test_the_numbers_that_an_earlier_release_rescued_or_stored_as_text_count():
     rescued = [[("temp", "9")], None, [("temp", "21.5"), ("Flow Rate", "1.0E7"), ("id", "0042"), ("time", "12")], None]
     maps = pa.array(rescued, pa.map_(pa.string(), pa.string()))
     rows = pa.table({"station": ["7"] * 4, "temp": [None, "unavailable", None, "3"], "_rescued": maps})[1:]
-    found = {name: (list(places), list(values)) for name, places, values in quantities(rows, {}, TableSettings())}
-    assert found == {"temp": ([1, 2], [21.5, 3]), "Flow Rate": ([1], [1e7])}
+    assert readings(rows) == {"temp": ([1, 2], [21.5, 3]), "Flow Rate": ([1], [1e7])}
