@@ -99,7 +99,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     stale: list[tuple[int, int]] = []
     """For aggregates, the inclusive ranges of time whose windows must be computed again."""
     former: list[tuple[int, str, str]] = []
-    """For aggregates, the end, `timezone` and `stamps` of earlier settings, which still apply where rows have expired."""
+    """For aggregates, the end, `timezone` and `stamps` of earlier settings, which apply where rows have expired."""
 
 
 class LogView(NamedTuple):
