@@ -138,7 +138,8 @@ def _duration(seconds: float | None) -> str:
 @click.argument("name", metavar="TABLE")
 @cluster_option
 @click.option("--discard-history", is_flag=True, help="Empty TABLE, and load only what the matched output still has.")
-def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
+@click.option("--cancel", is_flag=True, help="Give up an unfinished rebuild, and keep TABLE as it is.")
+def rebuild(name: str, config_path: str | None, discard_history: bool, cancel: bool) -> None:
     """Build TABLE and its aggregates again with the current settings, from its own rows and its rejected rows.
 
     A changed filter applies to the readings that the matched output still has.
@@ -153,7 +154,10 @@ def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
     from cluster.spark.pipeline.rebuilding import request_rebuild
 
     config = chosen_config(config_path)
-    request_rebuild(log_of(config), settings_of(config), name, discard_history=discard_history)
+    request_rebuild(log_of(config), settings_of(config), name, discard_history=discard_history, cancel=cancel)
+    if cancel:
+        click.echo(f"table {name} is no longer to be rebuilt")
+        return
     done = "was emptied" if discard_history else "will be rebuilt"
     click.echo(f"table {name} {done}; after Ctrl-C, the pipeline continues the rebuild", err=True)
     found = _finish(config, name)
@@ -184,7 +188,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
         raise CommandFailure("the tables have different keys; choose one with --key" if device else "DEVICE is empty")
     lake = open_disk(settings.to)
     request = erasing.request_erasure(lake, state.Erasure(device, first, time.time_ns() // 1000))
-    click.echo(f"erasing {device}; after Ctrl-C, the pipeline continues", err=True)
+    click.echo(f"erasing {device}; after Ctrl-C, run this command again", err=True)
     tables, copies, unhandled = partial(delta.Table, lake), [], {one for one in lake.names("") if one[0] not in "_."}
     for name in settings.tables:
         try:
@@ -206,6 +210,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
             failures.append(f"table {name}: {error}")
     age_s = config.output.retention_age_s
     copies += [
+        f"aggregates of expired rows, in a table whose key is no longer {', '.join(first)}: until they expire",
         "files that other programs wrote into these tables: until you run VACUUM",
         *(f"{one}, in the lake and in PostgreSQL: not erased" for one in sorted(unhandled)),
         "the matched output: " + (f"up to {duration_text(age_s * 1.25)}" if age_s else "no limit of age is set"),
@@ -215,7 +220,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     ]
     click.echo("\n  ".join(["later readings of the device are loaded as usual; copies may remain in", *copies]))
     if failures:
-        raise CommandFailure(f"{'; '.join(failures)}; the pipeline completes the erasure when that is fixed")
+        raise CommandFailure(f"{'; '.join(failures)}; fix that, and run this command again")
 
 
 def _finish(config: Config, name: str) -> TableStatus:

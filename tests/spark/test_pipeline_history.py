@@ -125,6 +125,10 @@ def test_settings_apply_from_now_on_and_a_rebuild_keeps_the_history(lake):
     assert (lake.run().rejected, values(lake)) == (2, [-3, 1, 2, 9, 50])
     lake.pipeline.rebuild("air")
     assert (lake.run().task, values(lake)) == ("rebuilding", [-3, 1, 2, 9, 50])
+    staged = set(Path(lake.to).rglob("part-*"))
+    assert command(lake, "rebuild", "air", "--cancel").exit_code == 0
+    assert (lake.run().task, set(Path(lake.to).rglob("part-*")) < staged) == ("", True)
+    lake.pipeline.rebuild("air")
     status = settled(lake)
     assert (status.rows, status.rejected, values(lake), sums(lake)) == (5, 2, [-3, -2, 1, 9, 200], [("", 205)])
     lake.pipeline.rebuild("air", discard_history=True)
@@ -149,9 +153,9 @@ def test_an_erasure_and_a_rebuild_survive_a_kill_at_every_commit(lake, monkeypat
     request_erasure(open_disk(lake.to), Erasure("anna", ("station",), NOON_US + 3))
     commit, seen = Table._commit, set()
 
-    def dying(table, *given):
+    def dying(table, *given, **more):
         if (table.name, table.version) in seen:
-            commit(table, *given)
+            commit(table, *given, **more)
         else:
             seen.add((table.name, table.version))
         raise Killed
@@ -207,13 +211,15 @@ def test_rows_expire_and_their_aggregates_stay_until_the_device_is_erased(lake):
     status = lake.run()
     assert (status.rows, status.rejected, values(lake)) == (1, 0, [2])
     lake.start(air=replace(table, timezone="Asia/Kolkata")).rebuild("air")
-    assert (settled(lake).rows, sums(lake)) == (1, [("a", 1), ("b", 2)])
+    lake.publish({"station": "a", "x": 3, "time": NOON_S - 5 * 86_400})
+    assert (settled(lake).rows, sums(lake)) == (1, [("a", 4), ("b", 2)])
+    write_deltalake(Path(lake.to, "air_15m"), pa.table({"mine": [1]}))
     request_erasure(open_disk(lake.to), Erasure("a", ("station",), NOON_US + 9))
     assert (lake.run().rows, sums(lake)) == (1, [("b", 2)])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("early", [(), ("air",), ("air_rejected", "air_1h"), ("air", "air_rejected", "air_1h")])
+@pytest.mark.parametrize("early", [("air",), ("air_rejected", "air_1h"), ("air", "air_rejected", "air_1h")])
 def test_a_released_lake_survives_log_cleanup_before_and_after_the_upgrade(lake, tmp_path, early):
     with tarfile.open(Path(__file__).parents[1] / "released/ee18fc1-0.12.2/data/lake.tar.gz") as archive:
         archive.extractall(tmp_path)

@@ -76,6 +76,10 @@ class ConflictError(SparkError):
         super().__init__(f"another process has written to table {name} at the same time")
 
 
+class ForeignTableError(SparkError):
+    """The pipeline has never written to this Delta table."""
+
+
 class Table:
     """One version of a Delta table, which changes only through `refresh` and its own commits."""
 
@@ -124,7 +128,7 @@ class Table:
         delta = DeltaTable(uri, version=version, storage_options=options)
         saved = delta.transaction_version(APPLICATION)
         if saved is None:
-            raise SparkError(f"{uri} is another program's Delta table; move it, or give this table another name")
+            raise ForeignTableError(f"{uri} is another program's Delta table; move it, or give this table another name")
         state = self._read_state(saved, copy := delta.transaction_version(COPIES))
         if state["format"] > FORMAT:
             raise SparkError(f"{uri}: {newer_format(state['format'], FORMAT)}")

@@ -5,6 +5,7 @@ Each request is a file beside the tables, so that it also reaches a table that i
 
 from __future__ import annotations
 
+import contextlib
 import json
 import secrets
 from collections.abc import Callable, Iterable, Iterator
@@ -19,7 +20,7 @@ from cluster.output.disk import Disk, write_whole
 from cluster.spark.attributes import any_of
 from cluster.spark.devices import device_name
 from cluster.spark.pipeline import aggregates
-from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.delta import ForeignTableError, Table
 from cluster.spark.pipeline.restoring import KEPT, restored, restored_rejected
 from cluster.spark.pipeline.state import Erasure, State, with_changes
 from cluster.spark.pipeline.tuning import tune
@@ -45,31 +46,38 @@ def without_erased(rows: DataFrame, state: State) -> DataFrame:
 
 def aggregates_of(tables: Callable[[str], Table], name: str) -> list[Table]:
     """Return all aggregates of a table, also those that `every` no longer lists."""
-    found = (tables(aggregate_name(name, period)) for period in PERIODS)
-    return [one for one in found if one.refresh() and "key" not in one.state.definition]
+    found = []
+    for one in (tables(aggregate_name(name, period)) for period in PERIODS):
+        with contextlib.suppress(ForeignTableError):
+            found += [one] * (one.refresh() and "key" not in one.state.definition)
+    return found
 
 
 def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, request: str) -> Iterator[int]:
     """Apply a request one file at a time, and yield the number of rows read. After a kill, it can be repeated."""
     erasure = msgspec.json.decode(table.lake.read(f"{ERASED}/{request}"), type=Erasure)
-    if table.state.definition["key"] == ", ".join(erasure.keys):
-        for target in aggregates_of(tables, table.name):
-            aggregates.erase(target, erasure.device)
-    rejected, count = tables(table.name + REJECTED_SUFFIX), 0
+    rejected, count, ranges = tables(table.name + REJECTED_SUFFIX), 0, []
     for one, file in [(at, each) for at in (table, rejected) if at.exists for each in at.files()]:
         tune(spark, file.rows)
         with SparkStorage(spark, table.lake) as storage:
             rows = one.read(storage, [file], one.columns_in([file])).withColumn(f"{KEPT}row", F.struct("*"))
             rows = restored(rows, one.columns, table.state) if one is table else restored_rejected(rows, table.state)
-            # This includes the device's later readings, whose aggregates must be computed again.
-            if not rows.where(device_name(erasure.keys) == erasure.device).isEmpty():
+            own = rows.where(device_name(erasure.keys) == erasure.device)
+            ((found, erased),) = own.coalesce(1).agg(F.count("*"), F.count_if(_is_erased([erasure]))).collect()
+            if found > erased:  # the aggregates of the device's later readings must be computed again
+                ranges.append(file.times_us)
+            if erased:
                 one.check(deletes=True)
                 others = rows.where(~_is_erased([erasure])).select(f"`{KEPT}row`.*").coalesce(1)
                 kept = [written for written, _ in one.write(storage, others)]
                 one.commit(with_changes(one.state, [file.times_us]) if one is table else one.state, kept, [file])
-                count += file.rows - sum(written.rows for written in kept)
+                count += erased
         yield file.rows
-    table.commit(replace(table.state, erased=table.state.erased | {request: replace(erasure, rows=count)}), [])
+    if table.state.definition["key"] == ", ".join(erasure.keys):
+        for target in aggregates_of(tables, table.name):
+            aggregates.erase(target, erasure.device)
+    state = with_changes(table.state, ranges) if ranges else table.state
+    table.commit(replace(state, erased=state.erased | {request: replace(erasure, rows=count)}), [])
 
 
 def _is_erased(erasures: Iterable[Erasure]) -> Column:

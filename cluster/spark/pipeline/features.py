@@ -20,8 +20,9 @@ def unreadable_features(delta: DeltaTable) -> list[str]:
     if metadata.partition_columns:
         found.append("partitioning")
     if "deletionVectors" in listed:
-        vectors = pa.table(delta.get_add_actions(flatten=True))["deletion_vector.cardinality"]
-        found += ["deletion vectors (REORG TABLE ... APPLY (PURGE) removes them)"] * any(vectors.to_pylist())
+        actions = pa.table(delta.get_add_actions())  # with `flatten`, it fails if only some files have a vector
+        if "deletion_vector" in actions.column_names and actions["deletion_vector"].null_count < len(actions):
+            found.append("deletion vectors (REORG TABLE ... APPLY (PURGE) removes them)")
     return found
 
 

@@ -40,8 +40,12 @@ _IDENTITY = {"slot": "_slot", "offset": "_offset", "time_accepted": "_accepted"}
 """What identifies a row in the log and in a table. The time tells it from a row of an earlier log."""
 
 
-def request_rebuild(log: Log, pipeline: PipelineSettings, name: str, *, discard_history: bool = False) -> None:
+def request_rebuild(
+    log: Log, pipeline: PipelineSettings, name: str, *, discard_history: bool = False, cancel: bool = False
+) -> None:
     """Make the following rounds rebuild a table. With `discard_history`, empty it, so that it gets only the log's rows.
+
+    With `cancel`, withdraw the request instead.
 
     Raises:
         SparkError: There is no such table, or it cannot be rebuilt.
@@ -53,6 +57,8 @@ def request_rebuild(log: Log, pipeline: PipelineSettings, name: str, *, discard_
     for _ in range(ATTEMPTS):
         with contextlib.suppress(ConflictError):  # the pipeline may be running
             adopt(log, table, rejected, settings)
+            if cancel:
+                return table.commit(replace(table.state, rebuild=""), [])
             if discard_history:
                 state = replace(first_state(settings, view_of(log)), is_released=table.state.is_released)
                 return table.reset(with_declared(FIXED, settings), replace(state, rebuild=row_settings(settings)))
@@ -81,6 +87,7 @@ def rebuild(
     kept = rebuilt(table.columns, settings, old.sources)
     state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=kept.sources, is_counted=True)
     columns, files, rejected_files = kept.columns, list[DataFile](), list[DataFile]()
+    paths: list[str] = []
 
     def logged(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
         slots = log.slots()
@@ -101,8 +108,9 @@ def rebuild(
         rows = logged(source, [(slot, first, first + size)])
         # A row that every former filter selects was loaded. If the table lacks it, a user has deleted it.
         rows = rows.where(_selects(selection, rows) & any_of([~_selects(one, rows) for one in formers]))
-        for one in tables:
+        for one in () if rows.isEmpty() else tables:
             stored = one.read(storage, one.files(), {name: FIXED[name] for name in _IDENTITY.values()})
+            stored = stored.where(f"_slot = {slot} AND _offset BETWEEN {first} AND {first + size}")
             rows = rows.join(stored.toDF(*_IDENTITY), [*_IDENTITY], "anti")
         return rows
 
@@ -114,6 +122,8 @@ def rebuild(
             with copied(rows):
                 before = replace(state, rejected_files=[])
                 state, columns, written = loader.write(storage, table, everything, rows, columns, before, count)
+        paths.extend(f"{table.name}/{one.path}" for one in written)
+        paths.extend(f"{rejected.name}/{one.path}" for one in state.rejected_files)
         files.extend(written)
         rejected_files.extend(state.rejected_files)
 
@@ -121,13 +131,17 @@ def rebuild(
     for slot, end in ends.items() if is_reselected else ():
         firsts = range(log.slots()[slot].first, end, size)
         steps += [(partial(missed, slot, first), min(size, end - first)) for first in firsts]
-    for read, count in steps:
-        replanning(log, partial(write, read, count))
-        yield count
-    # Another program's VACUUM takes uncommitted files for garbage.
-    paths = [f"{one.name}/{file.path}" for one, new in ((table, files), (rejected, rejected_files)) for file in new]
-    if not all(one.is_latest() for one in tables) or any(table.lake.size(path) < 0 for path in paths):
-        raise ConflictError(table.name)
+    try:
+        for read, count in steps:
+            replanning(log, partial(write, read, count))
+            yield count
+        # Another program's VACUUM takes uncommitted files for garbage.
+        if not all(one.is_latest() for one in tables) or any(table.lake.size(path) < 0 for path in paths):
+            raise ConflictError(table.name)
+    except BaseException:  # each attempt would otherwise leave a copy of the table until the vacuum
+        for path in paths:
+            table.lake.remove(path)
+        raise
     state = replace(state, generation=secrets.token_hex(8), definition=definition_of(settings), selections=[selection])
     state = replace(
         state, positions=old.positions | {log_id: offsets | ends}, rescued_attributes=old.rescued_attributes

@@ -67,4 +67,6 @@ def _log_rows(rows: DataFrame, values: str, state: State) -> DataFrame:
     name, fallback = state.definition["time"], event_time(ReadingColumns(), F.lit(None).cast("timestamp"))
     stamp = F.create_map(F.lit(name), F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'"))
     stamped = F.when(F.col("sent")[name].isNull() & (F.col(TIME) != fallback), F.map_concat("strings", stamp))
-    return rows.withColumn("strings", F.coalesce(stamped, "strings")).drop("sent", TIME)
+    rows = rows.withColumn("strings", F.coalesce(stamped, "strings")).drop("sent", TIME)
+    # Spark pushes no filter through a generator. Otherwise it copies all of the above into each use of an attribute.
+    return rows.select(F.inline(F.array(F.struct("*"))))

@@ -99,15 +99,18 @@ class Pipeline:
                 return True
             return False
 
-        is_due = time.monotonic() - self._vacuumed_s.get(name, -VACUUM_S) >= VACUUM_S
-        if not attempt(self._load, table, rejected, given):
-            table.close()
-        elif name not in self._tasks:
+        def aggregate() -> None:
             settings = settings_for(table, given)
             for period in settings.every:
                 target = self._table(aggregate_name(name, period))
                 attempt(aggregates.update, table, target, settings, period, 2 * self._batch_rows, self._report)
-            attempt(self._maintain, table, rejected, settings)
+
+        is_due = time.monotonic() - self._vacuumed_s.get(name, -VACUUM_S) >= VACUUM_S
+        if not attempt(self._load, table, rejected, given, aggregate):
+            table.close()
+        elif name not in self._tasks:
+            aggregate()
+            attempt(self._maintain, table, rejected, settings_for(table, given))
         # This runs also after a failure, whose cause may be a full disk. It would delete the files of a long rebuild.
         if is_due and name not in self._tasks:
             self._vacuumed_s[name] = time.monotonic()
@@ -116,7 +119,7 @@ class Pipeline:
         status.error = errors[0] if errors else status.error
         return status
 
-    def _load(self, table: Table, rejected: Table, given: TableSettings) -> None:
+    def _load(self, table: Table, rejected: Table, given: TableSettings, aggregate: Callable[[], None]) -> None:
         upkeep.adopt(self.log, table, rejected, given)
         settings = settings_for(table, given)
         for request in pending_erasures(table):
@@ -125,11 +128,16 @@ class Pipeline:
             ):
                 return
         check_definition(table, given)
+        # A rebuild does not recompute expired windows, so a late reading for one must be merged before or after it.
+        if has_expired := table.state.expired_us is not None:
+            aggregate()
         if table.state.rebuild:
             steps = rebuild(self._spark, self._loader, self.log, table, rejected, settings, self._batch_rows)
             if not self._advance(table, rejected, "rebuilding", steps):
                 return
             upkeep.commit_rejected(table, table.state, rejected, settings)
+            if has_expired:
+                aggregate()
         self._tasks.pop(table.name, None)  # another process may have finished it
         if (selection := selection_of(settings)) not in table.state.selections:
             table.commit(replace(table.state, selections=[*table.state.selections, selection]), [])

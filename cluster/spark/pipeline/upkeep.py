@@ -19,7 +19,7 @@ from cluster.spark.pipeline.columns import FIXED, REJECTED, TIME, with_declared
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.files import rows_in, to_merge
 from cluster.spark.pipeline.loading import rescued_in, with_rescued
-from cluster.spark.pipeline.periods import BEGIN_US, Grid, expiry_us
+from cluster.spark.pipeline.periods import expiry_us
 from cluster.spark.pipeline.state import State, first_state, with_changes
 from cluster.spark.pipeline.status import view_of
 from cluster.spark.pipeline.tuning import INTERPRETED_ROWS, fuse, tune
@@ -38,10 +38,9 @@ def adopt(log: Log, table: Table, rejected: Table, settings: TableSettings) -> N
     state = table.state if table.state.generation else _recovered(log, table, rejected, settings)
     if not table.has_copy and (rows_in(table.files()) < state.rows or not table.state.generation):
         # Format 1 had no retention, so users deleted old rows themselves, and kept their aggregates.
-        oldest_us = min((one.times_us[0] for one in table.files()), default=time.time_ns() // 1000)
-        if not table.state.generation:  # nothing shows that rows are missing, so the first day counts as complete
-            oldest_us = Grid("1d", settings.timezone, settings.stamps).floor(oldest_us - 1)
-        state = replace(state, expired_us=max(oldest_us, BEGIN_US))
+        # The oldest row does not show how far that went, because a late or misdated one may have arrived since.
+        logger.warning("table %s: rows may have been deleted, so its present aggregates stay as they are", table.name)
+        state = replace(state, expired_us=time.time_ns() // 1000)
     commit_rejected(table, state, rejected, settings)
     if ranges := table.changed_ranges():
         # Rows that were copied from another table must not pass for a later batch.
@@ -68,14 +67,16 @@ def commit_rejected(table: Table, state: State, rejected: Table, settings: Table
 
 
 def recount(table: Table, rejected: Table, report: Report) -> None:
-    state = replace(table.state, rejected=rows_in(rejected.files()) if rejected.exists else 0)
+    state = replace(
+        table.state, rows=rows_in(table.files()), rejected=rows_in(rejected.files()) if rejected.exists else 0
+    )
     if not state.is_counted:
         rescued = Counter[str]()
         for file in table.files():
             report(f"table {table.name}: counting")
             rescued += rescued_in(table, [file])
         counted = with_rescued(replace(state, rescued=0, rescued_values={}, is_counted=True), rescued)
-        state = replace(counted, rows=rows_in(table.files()), rescued_attributes=state.rescued_attributes)
+        state = replace(counted, rescued_attributes=state.rescued_attributes)
     if state != table.state:
         table.commit(state, [])
 
@@ -94,7 +95,6 @@ def merge(storage: SparkStorage, table: Table, settings: TableSettings, report: 
 def expire(storage: SparkStorage, table: Table, settings: TableSettings, report: Report) -> None:
     """Delete the rows of the days whose retention has ended. The aggregates must include them already."""
     first_us = expiry_us(settings, settings.rows_retention_s, time.time()) + (settings.stamps == "end")
-    state = replace(table.state, expired_us=max(first_us, table.state.expired_us or first_us), is_counted=False)
     for file in (one for one in table.files() if one.times_us[0] < first_us):
         table.check(deletes=True)
         report(f"table {table.name}: deleting expired rows")
@@ -103,7 +103,12 @@ def expire(storage: SparkStorage, table: Table, settings: TableSettings, report:
             tune(storage.spark, file.rows)
             rows = table.read(storage, [file], table.columns_in([file])).where(F.unix_micros(TIME) >= first_us)
             kept = [one for one, _ in table.write(storage, rows.coalesce(1))]
-        table.commit(state, kept, [file])
+        # A recount would read the whole table.
+        state, gone = table.state, rescued_in(table, [file]) - rescued_in(table, kept)
+        state = replace(
+            state, rescued=state.rescued - gone.total(), rescued_values=dict(Counter(state.rescued_values) - gone)
+        )
+        table.commit(replace(state, expired_us=max(first_us, state.expired_us or first_us)), kept, [file])
 
 
 def _last_batch(table: Table) -> int:

@@ -115,6 +115,7 @@ def test_an_unsupported_feature_is_named(table, other, name):
 def test_a_supported_feature_is_honoured(table, other, name):
     other.alter.set_table_properties({f"delta.{name}": "true"})
     table.refresh()
+    assert len(table.files()) == 2
     append(table, 3)
     assert sorted(pa.table(table.delta.scan())["x"].to_pylist()) == [1, 2, 3]
     if name == "enableChangeDataFeed":
