@@ -64,26 +64,32 @@ class PostgresCopy:
         self._connection: PrimaryConnection | None = None
         self._may_alter = True
 
-    def send(self, name: str) -> None:
-        """Bring the rows of the aggregates `name` up to date. Raises KittiwakeError, or an error of the storage."""
+    def send(self, name: str, *, only_known: bool = False) -> None:
+        """Bring the rows of the aggregates `name` up to date. Raises KittiwakeError, or an error of the storage.
+
+        Args:
+            only_known: Do nothing if the database has no such rows.
+        """
         assert self._settings.postgres is not None
         try:
             if self._connection is None:
                 parameters = connection_parameters(url_of(self._settings.postgres), "kittiwake-pipeline")
                 self._connection = PrimaryConnection.open(parameters | {"prepare_threshold": None})
             with self._connection.transaction():
-                self._copy(self._connection, name)
+                self._copy(self._connection, name, only_known=only_known)
         except psycopg.Error as error:
             connection, self._connection = self._connection, None
             if connection is not None:
                 connection.close()
             raise KittiwakeError(describe_error(error)) from None
 
-    def _copy(self, connection: PrimaryConnection, name: str) -> None:
+    def _copy(self, connection: PrimaryConnection, name: str, *, only_known: bool) -> None:
         connection.execute(TRANSACTION_SETTINGS)
         if connection.execute(_EXISTS).fetchone() != (True, True):  # a user who may not create tables can still write
             connection.execute(_CREATE)
         measures = self._measures(connection)
+        if only_known and not connection.execute(_SAMPLE, (name,)).fetchone():
+            return
         ((location, owner, generation, version),) = connection.execute(_LOCK, (name,)).fetchall()
         # TRUNCATE leaves the position. After this query, it waits for the end of the transaction.
         since = Position(generation, version) if connection.execute(_SAMPLE, (name,)).fetchone() else None

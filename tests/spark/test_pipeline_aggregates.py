@@ -241,6 +241,8 @@ def test_aggregates_outlive_their_rows_and_count_each_reading_once(tmp_path, per
 def test_retention_and_erasure_reach_postgresql(tmp_path, copy, store_url):
     meters = Meters(tmp_path / "lake")
     meters.load(*((key, day * DAY + 5, day) for key in "ab" for day in (0, 9)))
+    copy.send("air_1h", only_known=True)
+    assert not query(store_url, "SELECT * FROM kittiwake_aggregates")
     everything = copied(copy, store_url)
     meters.update(aggregates_retention_s=5 * DAY)
     meters.load(("c", 5, 1))
@@ -274,6 +276,27 @@ def test_released_tables_gain_the_columns_and_publish_nothing_again(tmp_path, co
         assert query(store_url, "SELECT version FROM kittiwake_positions") == [(meters.target.version,)]
         execute(store_url, caplog.messages[-1].partition("runs: ")[2])
     assert copied(copy, store_url) == meters.found()
+
+
+@pytest.mark.slow
+def test_windows_of_rows_deleted_before_an_upgrade_stay_and_take_late_readings(tmp_path):
+    meters = Meters(tmp_path)
+    meters.load(("unset clock", 5 - T0, 1), *(("a", day * DAY + 5, day) for day in range(4)))
+    before, released = meters.found(), {"source": "a", "stamps": "end", "timezone": "UTC"}
+    meters.target.commit(replace(meters.target.state, definition=released), [])
+    meters.other().delete("station = 'a' AND kwh < 2")
+    meters.source.refresh()
+    meters.source.commit(replace(meters.source.state, expired_us=5 * 10**6), [])
+    meters.update()
+    assert meters.found() == before
+    write_deltalake(meters.other(), arrow([("b", 5, 1)]), mode="append", schema_mode="merge")
+    meters.follow()
+    meters.source.commit(replace(meters.source.state, generation="b", rebuilt_batch=meters.source.state.batch), [])
+    meters.load(("a", 6, 0))
+    assert [one[2] for one in meters.found()] == [2, 1, 1, 1, 1, 1]
+    meters.other("air_1h").optimize.compact()
+    meters.update()
+    assert not meters.target.is_foreign
 
 
 @pytest.mark.slow

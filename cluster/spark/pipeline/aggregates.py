@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import numpy as np
 from msgspec.structs import replace
@@ -43,26 +43,35 @@ def update(
     """Add the new rows, compute the stale windows of about `rows_max` rows, and delete the expired windows."""
     if not target.refresh():
         target.reset(AGGREGATE, State(generation=secrets.token_hex(8), definition={}))
-    state = _planned(source, target, settings, period)
+    draft = Draft(target, expires=settings.aggregates_retention_s is not None)
+    old = _definition(source.state, settings) | target.state.definition
+    grid = Grid(period, old["timezone"], old["stamps"], target.state.former)
+    scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
+    state = _planned(scanner, draft)
     if state.batch > source.state.batch:  # another process is ahead of this one
         return
     # Subscribers have each row of a published table of format 1 once and whole, so its new columns wait for a rebuild.
     is_published = settings.publish and target.state.definition.get("source") == source.state.generation
     if AGGREGATE.keys() - target.columns.keys() and not is_published:
         target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))
-    draft = Draft(target, expires=settings.aggregates_retention_s is not None)
-    grid = Grid(period, settings.timezone, settings.stamps, state.former)
-    scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
+    scanner.grid = grid = Grid(period, settings.timezone, settings.stamps, state.former)
     draft.delete(low := expiry_us(settings, settings.aggregates_retention_s, time.time()))
     if state.batch < source.state.batch:
         for new, _ in scanner.scan([low, END_US], after=state.batch):
             draft.put(_with_new(scanner, draft.find(new), new, state.batch))
     stale = []
-    low, rows_max = max(low, _intact_from(source, target, grid)) if state.stale else low, rows_max + scanner.rows_read
+    border, rows_max = _intact_from(scanner, draft, state), rows_max + scanner.rows_read
     for first, last in sorted(state.stale):
         low, high = max(low, grid.floor(first)), grid.ceiling(last + 1)
-        while low < high and scanner.rows_read < rows_max:
-            low = _recompute(scanner, draft, low, high, rows_max)
+        for windows, stored, end in _recomputed(scanner, draft, low, high) if scanner.rows_read < rows_max else ():
+            # Before the border, the rows can only add a window, or the columns that it lacks.
+            same = aligned(stored, windows)
+            is_whole = (same["readings"] == 0) | (np.isnan(same["first"]) & (same["readings"] == windows["readings"]))
+            gone = stored[~among(stored, windows) & (stored[START] >= border)]
+            draft.put(windows[is_whole | (windows[START] >= border)], gone)
+            low = end
+            if scanner.rows_read >= rows_max:
+                break
         if low < high:
             stale.append((low, high - 1))
             low = high
@@ -91,12 +100,13 @@ def _with_foreign(target: Table) -> State:
     return replace(state, stale=state.stale + ranges, changes=noted(state.changes, target.version + 1, ranges))
 
 
-def _planned(source: Table, target: Table, settings: TableSettings, period: Period) -> State:
-    """Return the target's state, with everything that new rows do not explain marked as stale."""
+def _planned(scanner: Scanner, draft: Draft) -> State:
+    """Return the state, with all that new rows do not explain marked as stale. `scanner` has the old grid."""
+    source, target, settings, old = scanner.table, draft.table, scanner.settings, scanner.grid
     state, definition = _with_foreign(target), _definition(source.state, settings)
     if state.definition == definition:
         changes = [one for one in source.state.changes if one.batch > state.batch]
-        if any(BEGIN_US < one.first_us < whole_second(source.state.expired_us or BEGIN_US) for one in changes):
+        if any(max(one.first_us, BEGIN_US) < _intact_from(scanner, draft, state) for one in changes):
             logger.warning("table %s: windows whose rows have expired do not follow changes of older rows", target.name)
         shift = settings.stamps == "end"
         ranges = [(max(one.first_us - shift, BEGIN_US), max(one.last_us, BEGIN_US)) for one in changes]
@@ -104,37 +114,45 @@ def _planned(source: Table, target: Table, settings: TableSettings, period: Peri
     if state.definition.get("source") != source.state.generation:
         if not source.is_latest():  # a process that has not seen a rebuild must not undo the work of one that has
             raise ConflictError(source.name)
-        state = replace(state, batch=source.state.batch, generation=state.generation or secrets.token_hex(8))
-    old = definition | state.definition
-    border = _intact_from(source, target, Grid(period, old["timezone"], former=state.former))
-    former = [one for one in state.former if one[0] <= border]
-    if border > BEGIN_US and (old["timezone"], old["stamps"]) != (settings.timezone, settings.stamps):
-        former.append((border, old["timezone"], old["stamps"]))
-    return replace(state, definition=definition, former=former, stale=[(BEGIN_US, END_US)])
-
-
-def _intact_from(source: Table, target: Table, grid: Grid) -> int:
-    """Return the border before which stored windows may have lost rows to the retention."""
+        # The batches since a rebuild may belong to windows whose other rows have expired, so they must be merged.
+        batch = source.state.rebuilt_batch if source.state.expired_us and state.definition else None
+        state = replace(state, batch=source.state.batch if batch is None else batch)
     if source.state.expired_us is None:
-        return BEGIN_US
-    border = grid.ceiling(whole_second(source.state.expired_us))
-    return border if any(one.times_us[0] < border for one in target.files()) else BEGIN_US
+        state = replace(state, expired_us=None)
+    elif "fallback" not in state.definition and draft.files:
+        # Rows of format 1 were deleted by hand, and only the aggregates show up to when.
+        for windows, stored, _ in _recomputed(scanner, draft, BEGIN_US, END_US, state.batch):
+            if len(lacking := stored[stored["readings"] > aligned(windows, stored)["readings"]]):
+                state = replace(state, expired_us=int(lacking[START].max()) + MINUTE_US)
+    border = _intact_from(scanner, draft, state)
+    former = [one for one in state.former if one[0] <= border]
+    if border > BEGIN_US and (old.timezone, old.stamps) != (settings.timezone, settings.stamps):
+        former.append((border, old.timezone, old.stamps))
+    state = replace(state, generation=state.generation or secrets.token_hex(8), definition=definition)
+    return replace(state, former=former, stale=[*state.stale, (border, END_US)])
 
 
-def _recompute(scanner: Scanner, draft: Draft, low: int, high: int, rows_max: int) -> int:
-    """Replace the windows from `low` on by those of the rows, and return where that has stopped, at most at `high`."""
-    count = 0
-    for file in sorted((one for one in draft.files if one.times_us[0] > low), key=lambda one: one.times_us):
-        if (count := count + file.rows) > PART_WINDOWS:  # the stored windows must fit into memory too
-            high = min(high, scanner.grid.ceiling(file.times_us[0]))
-            break
-    for windows, end in scanner.scan([low, high]):
-        if end > low:
-            stored, low = draft.between(low, end), end
-            draft.put(windows, stored[~among(stored, windows)])
-            if scanner.rows_read >= rows_max:
+def _intact_from(scanner: Scanner, draft: Draft, state: State) -> int:
+    """Return the border before which stored windows may have lost rows to the retention."""
+    expired_us = max(BEGIN_US if one.expired_us is None else one.expired_us for one in (scanner.table.state, state))
+    border = scanner.grid.ceiling(whole_second(expired_us))
+    return border if any(one.times_us[0] < border for one in draft.files) else BEGIN_US
+
+
+def _recomputed(
+    scanner: Scanner, draft: Draft, low: int, high: int, upto: float = np.inf
+) -> Iterator[tuple[Windows, Windows, int]]:
+    """Yield the windows of a range in parts: those that the rows give, the stored ones, and where the part ends."""
+    while low < high:
+        count, stop = 0, high
+        for file in sorted((one for one in draft.files if one.times_us[0] > low), key=lambda one: one.times_us):
+            if (count := count + file.rows) > PART_WINDOWS:  # the stored windows must fit into memory too
+                stop = min(high, scanner.grid.ceiling(file.times_us[0]))
                 break
-    return low
+        for windows, end in scanner.scan([low, stop], upto=upto):
+            if end > low:
+                yield windows, draft.between(low, end), end
+                low = end
 
 
 def _with_new(scanner: Scanner, old: Windows, new: Windows, done: int) -> Windows:

@@ -92,7 +92,7 @@ class Draft:
     def commit(self, state: State) -> None:
         old, new = set(self.table.files()), set(self.files)
         state = replace(state, changes=noted(state.changes, self.table.version + 1, self._replaced))
-        if old != new or state != self.table.state:
+        if old != new or state != self.table.state or self.table.is_foreign:
             self.table.commit(state, list(new - old), list(old - new))
 
     def _note(self, windows: Windows) -> None:

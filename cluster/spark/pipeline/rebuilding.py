@@ -146,6 +146,7 @@ def rebuild(
     state = replace(
         state, positions=old.positions | {log_id: offsets | ends}, rescued_attributes=old.rescued_attributes
     )
+    state = replace(state, rebuilt_batch=state.batch)
     table.reset(columns, replace(state, rejected_files=rejected_files, rebuild="", changes=[]), added=files)
 
 

@@ -111,10 +111,13 @@ class Scanner:
         # with the same key and time share a rank, because NumPy sorts such nearly ordered pairs in linear time.
         readings, positions = {}, np.argsort(order)
         for quantity, places, values in quantities(rows, self.table.state, self.settings):
-            ordered = np.full(len(rows), np.nan)
-            ordered[positions[places]] = values
-            there = ~np.isnan(ordered)
-            readings[quantity] = np.sort(ranks[there] + 1j * ordered[there], kind="stable")
+            if 8 * len(places) > len(rows):  # for a rare quantity, sorting costs less than a pass over all rows
+                ordered = np.full(len(rows), np.nan)
+                ordered[positions[places]] = values
+                pairs = (ranks + 1j * ordered)[~np.isnan(ordered)]
+            else:
+                pairs = ranks[positions[places]] + 1j * values
+            readings[quantity] = np.sort(pairs, kind="stable")
         borders = np.unique(starts[is_first][:: PART_WINDOWS // (len(readings) + 1) + 1]).tolist()
         for span in pairwise([*borders, end]):
             parts = []

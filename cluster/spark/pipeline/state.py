@@ -95,7 +95,9 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """The erasures that have been applied, by the name of their file."""
     changes: list[Change] = []
     expired_us: int | None = None
-    """The retention has deleted the rows before this time."""
+    """The retention has deleted the rows before this time: a midnight, plus a microsecond with `stamps: end`."""
+    rebuilt_batch: int | None = None
+    """The last batch that the latest rebuild wrote."""
     stale: list[tuple[int, int]] = []
     """For aggregates, the inclusive ranges of time whose windows must be computed again."""
     former: list[tuple[int, str, str]] = []
