@@ -153,9 +153,9 @@ SIDE_TOPICS: Final[dict[str, tuple[tuple[str, str, str], ...]]] = {
         ("availability", r"/LWT$", "/SENSOR"),
         ("discovery", r"/INFO\d$", "/SENSOR"),
         ("discovery", r"^tasmota/discovery/", "#"),
-        ("command", r"(^|/)cmnd/(.*/)?.*", r"\1tele/\2SENSOR"),
+        ("command", r"^(?!.*\btele/)(|.*?/)cmnd/(.*/)?.*", r"\1tele/\2SENSOR"),
         ("reading", r"^(?=.*/STATUS(?:8|10)$)(|.*?/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
-        ("response", r"(^|/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
+        ("response", r"^(?!.*\btele/)(|.*?/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
     ),
     "shelly": (
         ("command", r"^shellies/command$", "#"),

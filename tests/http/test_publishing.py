@@ -10,6 +10,7 @@ import aiomqtt
 import pytest
 
 from actors.web.api import clients, publishing
+from cluster.wire.content import About
 from tests.support.conversation import conversation
 from tests.support.web.http_api import OTHER_SECRET, api_of, login, set_users
 
@@ -265,3 +266,11 @@ async def test_mqtt_subscribers_get_a_posted_split_message_as_they_get_one_from_
         assert (await api.post("topics/log/a", [{"temp": 1}, {"temp": 501}], 403, user="cool"))["published"] == 1
         assert json.loads((await anext(boss)).payload) == {"temp": 1}
         assert json.loads((await anext(await subscriber("boss"))).payload) == json.loads(bodies[-1])
+
+
+@conversation
+async def test_a_side_topic_is_marked_as_over_mqtt(tmp_path):
+    async with api_of(tmp_path) as api, api.connect() as client:
+        stream = await client.subscribe("exists n")
+        await api.post("topics/homeassistant/light/x/config", {"n": 0})
+        assert (await anext(stream))._sent.about == About("discovery")

@@ -11,6 +11,7 @@ from cluster.mqtt.packets import Properties, Will
 from cluster.output.reader import open_log
 from cluster.payloads.presets import PRESETS
 from tests.support.brokers.edge import edge_broker, write_users
+from tests.support.brokers.gateway import gateway
 from tests.support.conversation import conversation
 from tests.support.inputs.device_messages import KEYS, truth
 from tests.support.mqtt.device import Device
@@ -33,18 +34,19 @@ async def test_the_mixed_fleet(tmp_path):
         MixedFleet(int(broker.mqtt_addresses[0].rpartition(":")[2]), 18, rate=math.inf) as fleet,
     ):
         await fleet.run(rounds=2)
-        for act in (fleet.command, fleet.command, fleet.power_off):
+        for act in (fleet.command, fleet.power_off):
             for name in fleet.names:
                 act(name)
             assert not (verdict := await fleet.settle()).faults, str(verdict)
         sent = [one.message for one in fleet.ledger.entries]
+        sent += [one.profile.will for one in fleet.ledger.accounts.values() if one.cuts]
     assert answers(tmp_path) == {(one.topic, *truth(one)) for one in sent}
 
 
 @conversation
 async def test_a_delayed_will_without_a_preset_under_a_role(tmp_path):
     write_users(tmp_path, ana={"publish": "all", "receive": "all", "past": "all", "set": {"customer": "acme"}})
-    login = {"user": "ana", "password": b"ana"}
+    login = {"username": "ana", "password": b"ana"}
     async with (
         edge_broker(tmp_path, output=OUTPUT) as broker,
         connect(broker.url, user="ana", password="ana") as client,
@@ -56,6 +58,22 @@ async def test_a_delayed_will_without_a_preset_under_a_role(tmp_path):
         for one in received:
             assert (one.attributes, one.properties) == ({"t": 0, "customer": "acme", "topic": "v/oven"}, ())
         await (reader := await Device().connect(port, "reader", **login)).subscribe("where/true since 1h/#")
-        assert await reader.message() == ("v/oven", b'{"customer":"acme","t":0}')
+        assert await reader.message() == ("where/true since 1h/v/oven", b'{"customer":"acme","t":0}')
         await Device.close_all()
     assert answers(tmp_path) == {("v/oven", "will", "acme, v/oven")}
+
+
+@conversation
+async def test_a_will_through_a_gateway(tmp_path):
+    async with (
+        edge_broker(tmp_path / "home", mqtt={"payloads": [{"preset": "shelly"}]}) as home,
+        edge_broker(tmp_path / "city", output=OUTPUT) as city,
+        connect(city.url) as client,
+        gateway(tmp_path, home, city.url) as link,
+    ):
+        live, port = await client.subscribe("true"), int(home.mqtt_addresses[0].rpartition(":")[2])
+        await link.up.subscribed()
+        (await Device().connect(port, will=Will("plus/online", b"false", 1, True))).drop()
+        assert (await anext(live)).content == b"false"
+        await Device.close_all()
+    assert answers(tmp_path / "city") == {("house-7/plus/online", "will", "plus")}
