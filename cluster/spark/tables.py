@@ -35,7 +35,8 @@ def read_table(spark: SparkSession, path: str | Path, *, version: int | None = N
             raise SparkError(f"{uri} uses {', '.join(features)}; read it with the connector delta-spark")
         files = [unquote(one) for one in table.get_add_actions()["path"].to_pylist()]
     except DeltaError as error:
-        raise SparkError(f"{uri}: cannot read the Delta table: {error}") from error
+        wanted = "the Delta table" if version is None else f"version {version}"
+        raise SparkError(f"{uri}: cannot read {wanted}: {error}") from error
     if storage.uses_copies:
         atexit.register(storage.close)
     return storage.read(files, StructType.fromJson(json.loads(table.schema().to_json())))

@@ -1,4 +1,4 @@
-"""Real Spark clusters on loopback, whose executors can run no Python, and an environment with Spark 3.5."""
+"""Real Spark clusters on loopback, whose executors can run no Python, and environments with other versions of Spark."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.spark.query import QUICK
 from tests.support.brokers.listeners import free_ports
-from tests.support.outside import find_program
+from tests.support.outside import find_program, needs_programs
 from tests.support.waiting import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]
@@ -33,13 +33,14 @@ SETTINGS = {name: value for name, value in QUICK.items() if name.startswith("spa
 }
 
 
-def python_with_spark_3_5() -> Path:
-    """Return the interpreter of an environment with the `analytics` extra and Spark 3.5, which is cached."""
-    folder, uv = Path("~/.cache/kittiwake/spark-3.5").expanduser(), find_program("uv")
+def python_with_spark(release: str) -> Path:
+    """Return the interpreter of an environment with the `analytics` extra and this Spark, which is cached."""
+    needs_programs("uv")
+    folder, uv = Path(f"~/.cache/kittiwake/spark-{release}").expanduser(), find_program("uv")
     python = folder / "bin" / "python"
     if not python.exists():
         subprocess.run([uv, "venv", "--quiet", "--clear", "--python", "3.11", folder], check=True)
-    wanted = ["pyspark==3.5.*", "--requirements", "pyproject.toml", "--extra", "analytics"]
+    wanted = [f"pyspark=={release}.*", "--requirements", "pyproject.toml", "--extra", "analytics"]
     subprocess.run([uv, "pip", "install", "--quiet", "--no-config", "--python", python, *wanted], cwd=ROOT, check=True)
     return python
 

@@ -14,7 +14,7 @@ from pyspark.sql import SparkSession
 from cluster.config.pipeline import PipelineSettings, TableSettings
 from cluster.errors import SparkError
 from cluster.output.reader import open_log
-from cluster.spark import follow, read, session
+from cluster.spark import follow, read, read_table, session
 
 FILTER = (
     "(no2 > 40 or counter in (9007199254740993, 0.0)) and station like '%e%_o' and near(lat, lon, 40.4, -3.7, 9000)"
@@ -41,6 +41,7 @@ def main(log: str, lake: str) -> dict[str, Any]:
         except SparkError as error:
             found["stream"] = str(error)
     load(spark, log, lake)
+    found["rows"] = read_table(spark, f"{lake}/air").count()
     spark.stop()
     return found
 

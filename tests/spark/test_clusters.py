@@ -19,14 +19,13 @@ from actors.storage.output_storage import output_location
 from cluster.config import load_config
 from cluster.language.filter import parse
 from cluster.output.disk import open_disk
-from cluster.spark import read
+from cluster.spark import read, read_table
 from cluster.spark.storage import delta_location, hadoop_settings
 from tests.spark import driver
-from tests.spark.clusters import ROOT, Installation, python_with_spark_3_5
+from tests.spark.clusters import ROOT, Installation, python_with_spark
 from tests.support.output.rows import DAY_US, NOON_US, readings
 from tests.support.output.s3 import config_file, no_ambient_credentials  # noqa: F401
 from tests.support.output.written_rows import write_rows
-from tests.support.outside import needs_programs
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +67,7 @@ def check_driver(spark: Installation, command: list, master: str, folder: Path, 
     found = json.loads(next(line for line in printed.splitlines() if line.startswith('{"version"')))
     assert found["master"] == master
     assert found["sequences"] == MATCHING != []
+    assert found["rows"] == sum(row.attributes["no2"] < 150 for row in ROWS)
     check_lake(folder / "lake")
     return found
 
@@ -104,8 +104,7 @@ def test_spark_connect(newest: tuple[Installation, str], tmp_path: Path) -> None
 
 
 def test_spark_3_5(tmp_path: Path) -> None:
-    needs_programs("uv")
-    spark = Installation(python_with_spark_3_5(), tmp_path)
+    spark = Installation(python_with_spark("3.5"), tmp_path)
     with spark.standalone() as master:
         submit = " ".join(f"'{one}'" for one in spark.submit(master, "pyspark-shell")[1:]).replace(
             "'--master'", "--master"
@@ -121,6 +120,7 @@ def test_local_spark_from_and_to_s3(spark: SparkSession, s3, tmp_path: Path) -> 
     assert sorted(row.sequence for row in read(spark, log, filter=driver.FILTER).collect()) == MATCHING
     driver.load(spark, log, lake)
     check_lake(lake)
+    assert read_table(spark, lake.replace("?", "/air?")).count() == sum(row.attributes["no2"] < 150 for row in ROWS)
     settings = hadoop_settings(open_disk(lake))
     assert (settings["fs.s3a.endpoint"], settings["fs.s3a.secret.key"]) == (s3.endpoint, s3.secret_key)
     assert hadoop_settings(open_disk(lake), is_shared=True).keys() - settings.keys() == {"fs.s3a.impl.disable.cache"}
