@@ -30,6 +30,7 @@ from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.derived import corrected, strictly
 from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, rows_in
+from cluster.spark.pipeline.quantities import is_numeral
 from cluster.spark.pipeline.state import Batch, State, next_batch, position
 from cluster.spark.pipeline.status import view_of
 from cluster.spark.pipeline.typed import Converter, Survey, shape_of
@@ -155,7 +156,11 @@ class BatchLoader:
             typed = converter.typed_rows(rows, layout, shape, number, is_trial=is_trial).coalesce(
                 count // TASK_ROWS + 1
             )
-            is_short = is_trial and sum(map(len, shape.values())) <= FUSED_LOOKUPS and not settings.derive
+            is_short = (
+                is_trial
+                and sum(len(one - {NUMERALS}) for one in shape.values()) <= FUSED_LOOKUPS
+                and not settings.derive
+            )
             tuning.fuse(self._spark, is_short and count > tuning.INTERPRETED_ROWS)
             written = [one for one, _ in table.write(storage, typed)]
             tuning.fuse(self._spark, False)
@@ -167,19 +172,25 @@ class BatchLoader:
                 earlier[name] = shape[name] | earlier.get(name, set())
             return layout
 
-        tried = (
-            known if state.rows and (survey or len(earlier) > 1) else learn(shape_of(rows, settings, is_sample=True))
-        )
-        shape, is_trial = (
-            survey.shape if survey else dict(sorted(earlier.items())),
-            self._general_batches.get(table.name, 0) < number,
-        )
-        files, rescued = write(tried, shape, is_trial)
+        # A survey also covers rows that are then left out, and those must not add columns.
+        is_exact = survey is not None and not (CONTENT in survey.shape or settings.expect or state.erased)
+        if survey and is_exact:
+            tried = learn(survey.shape)
+        elif state.rows and (survey or len(earlier) > 1):
+            tried = known
+        else:
+            tried = learn(shape_of(rows, settings, is_sample=True))
+        shape = survey.shape if survey else dict(sorted(earlier.items()))  # the same query reuses its compiled code
+        assumed = {
+            name: maps | {NUMERALS} if "strings" in maps and not survey else maps for name, maps in shape.items()
+        }
+        is_trial = self._general_batches.get(table.name, 0) < number
+        files, rescued = write(tried, assumed, is_trial)
         if not rescued:
             return tried, files, rescued
         # Most rescues need no scan, because nothing that it could find would add a column.
-        layout, possible = tried, {name: shape[name] | {NUMERALS} for name in rescued if name in shape}
-        if is_trial or not survey or tried.with_found(possible, settings).columns != known.columns:
+        layout, possible = tried, {name: shape[name] for name in rescued if name in shape}
+        if not is_exact and (is_trial or not survey or tried.with_found(possible, settings).columns != known.columns):
             layout = learn(shape_of(rows, settings))
         is_new = layout.held != tried.held or (not survey and earlier != shape)
         if not is_new:
@@ -203,8 +214,9 @@ def _survey(log: Log, batch: Batch, settings: TableSettings) -> Survey:
             for rows in part.to_batches():
                 selected = rows.filter(subscribed_rows(selection, rows) & ~evaluate.true_rows(result, rows))
                 count += len(selected)
-                for one in MAPS:
-                    for name in selected[one].keys.unique().to_pylist():
+                numerals = selected["strings"].keys.filter(is_numeral(selected["strings"].items))
+                for one, names in {**{one: selected[one].keys for one in MAPS}, NUMERALS: numerals}.items():
+                    for name in names.unique().to_pylist():
                         shape.setdefault(name, set()).add(one)
     return Survey(count, count == batch.rows, shape)
 

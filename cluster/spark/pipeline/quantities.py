@@ -51,6 +51,10 @@ def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[t
                 yield name, places, numbers[finite[firsts]]
 
 
+def is_numeral(texts: pa.Array) -> pa.Array:
+    return pc.and_not(*(pc.match_substring_regex(texts, one) for one in (DECIMAL, IDENTIFIER)))
+
+
 def _stored(rows: pa.Table, sources: Sources) -> dict[str, list[tuple[Places, pa.Array]]]:
     """Return the indices and the values of each attribute: from numeric columns, text columns and then `_rescued`."""
     stored: dict[str, list[tuple[Places, pa.Array]]] = {}
@@ -76,6 +80,7 @@ def _numbers(values: pa.Array) -> Numbers:
     if values.type != pa.string():
         return np.asarray(values).astype(np.float64)
     encoded = values.dictionary_encode()
-    is_number = pc.and_not(*(pc.match_substring_regex(encoded.dictionary, one) for one in (DECIMAL, IDENTIFIER)))
-    numbers: Numbers = np.array(pc.if_else(is_number, encoded.dictionary, "nan").to_pylist(), np.float64)
+    numbers: Numbers = np.array(
+        pc.if_else(is_numeral(encoded.dictionary), encoded.dictionary, "nan").to_pylist(), np.float64
+    )
     return numbers[np.asarray(encoded.indices)]

@@ -160,7 +160,7 @@ class Converter:
                     value = _first(
                         [f"string({one}[{literal(name)}])" for one in MAPS if one in maps and one != "flags"]
                     )
-                elif kind == "string" and "double" not in held and name not in FALLBACKS:
+                elif kind == "string" and NUMERALS in maps and "double" not in held and name not in FALLBACKS:
                     # The first numeric text is rescued, so that it gets a numeric column too.
                     values[held[kind]] = value = f"IF({_is_numeral(value)}, NULL, {value})"
                 stored.setdefault(name, []).append(f"isnotnull({value})")
@@ -204,7 +204,7 @@ class Converter:
             if name in self._declared:
                 ways["strings"] = f"IF({written} RLIKE {literal(DECIMAL)}, {_below(f'double({written})')}, NULL)"
             elif name not in FALLBACKS:  # a device's name keeps its spelling
-                ways["strings"] = f"IF({_is_numeral(written)}, {_below(f'double({written})')}, NULL)"
+                ways[NUMERALS] = f"IF({_is_numeral(written)}, {_below(f'double({written})')}, NULL)"
         elif kind == "long":
             ways = {
                 "numbers": f"IF({real} = rint({real}), bigint({_below(real, 2**63)}), NULL)",
@@ -221,7 +221,9 @@ class Converter:
         """Add a step in which attributes have their own names, and return the columns' values in terms of that step."""
         kinds = {name: kind for one in self.table.derive.values() for name, kind in inputs_of(one, self.table).items()}
         inputs = [
-            f"{self._value(name, kind, MAPS)} AS {identifier(name)}" for name, kind in kinds.items() if name != TIME
+            f"{self._value(name, kind, (*MAPS, NUMERALS))} AS {identifier(name)}"
+            for name, kind in kinds.items()
+            if name != TIME
         ]
         passed, failures = {name: f"`({place})`" for place, name in enumerate(values)}, []
         rows = rows.selectExpr(TIME, *inputs, *(f"{one} AS {passed[name]}" for name, one in values.items()))
