@@ -127,6 +127,9 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
 If a payload rule names a preset and sets its own `topic`, it gets the settings of the preset's first pattern.
 """
 
+CLOCKS: Final = frozenset(name for each in PRESETS.values() for one in each for name in one.attributes.get("time", ()))
+"""The values that presets use as the time. Together with a preset's `station` and `device`, they measure nothing."""
+
 LOCATION_OR_WILL: Final = "location or will"
 """OwnTracks sends both on one topic. Only the payload identifies a will that another broker has published."""
 
@@ -145,7 +148,8 @@ SIDE_TOPICS: Final[dict[str, tuple[tuple[str, str, str], ...]]] = {
     ),
     "zigbee2mqtt": (
         ("availability", r"/availability$", ""),
-        ("bridge", r"/bridge/.+", "/bridge"),
+        ("bridge", r"/bridge/(state|info|devices|definitions|groups|event|health|log|logging)$", "/bridge"),
+        ("bridge", r"/bridge/(request|response|config|extensions|converters)(/.*)?$", "/bridge"),
         ("command", r"/[sg]et(/.*)?$", ""),
         ("reading", r"/action$", ""),
     ),
@@ -155,14 +159,14 @@ SIDE_TOPICS: Final[dict[str, tuple[tuple[str, str, str], ...]]] = {
         ("discovery", r"^tasmota/discovery/", "#"),
         ("command", r"^(?!.*\btele/)(|.*?/)cmnd/(.*/)?.*", r"\1tele/\2SENSOR"),
         ("reading", r"^(?=.*/STATUS(?:8|10)$)(|.*?/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
-        ("response", r"^(?!.*\btele/)(|.*?/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
+        ("response", r"^(?!.*\btele/)(?=.*/[A-Z][A-Z0-9_]*$)(|.*?/)stat/(.*/)?.*", r"\1tele/\2SENSOR"),
     ),
     "shelly": (
         ("command", r"^shellies/command$", "#"),
         ("discovery", r"^shellies/announce$", "#"),
         ("availability", r"/online$", "/events/rpc"),
         ("discovery", r"/announce$", "/events/rpc"),
-        ("command", r"/(command(/.*)?|set|(?<!/events/)rpc)$", "/events/rpc"),
+        ("command", r"/(command(/.*)?|(?<=/\d/)set|(?<!/events/)rpc)$", "/events/rpc"),
     ),
     "owntracks": (
         ("command", r"/cmd$", ""),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from pyspark.sql import Column
 from pyspark.sql import functions as F
@@ -26,12 +26,11 @@ def name_part(name: str) -> Column:
     return F.coalesce(F.when(own != "", own), _about(f"names['{name}']"), own)
 
 
-def device_name(keys: Sequence[str], value: Callable[[str], Column] = name_part, *, fallback: bool = True) -> Column:
-    """Return the name of a row's device, or null. `value` returns an attribute as text."""
-    *parts, last, device, topic = (F.when(one != "", one) for one in map(value, (*keys, *FALLBACKS)))
-    if fallback:
-        path = F.when(topic.rlike(SPARKPLUG_TYPE), F.regexp_replace(topic, SPARKPLUG_TYPE, "$1"))
-        last = F.coalesce(last, path, device, topic)
+def device_name(keys: Sequence[str]) -> Column:
+    """Return the name of a row's device, or null."""
+    *parts, last, device, topic = (F.when(one != "", one) for one in map(name_part, (*keys, *FALLBACKS)))
+    path = F.when(topic.rlike(SPARKPLUG_TYPE), F.regexp_replace(topic, SPARKPLUG_TYPE, "$1"))
+    last = F.coalesce(last, path, device, topic)
     return F.nullif(F.concat_ws(", ", *parts, last), F.lit("")) if parts else last
 
 

@@ -17,15 +17,16 @@ from tests.support.output.pipeline_oracle import rows_of
 def test_kinds_and_names(spark, tmp_path):
     given = [stored_attributes(data, keeps) for data, *_ in examples() for keeps in (False, True)]
     given += [{}, {"customer": "a"}, {"station": True, "topic": ""}, {"station": 0}, {"station": 2.5}]
-    ways = [(KEYS, True), (KEYS, False), (("station",), True), (("it's", "a.b"), True)]
-    names = (devices.device_name(keys, fallback=falls) for keys, falls in ways)
+    ways = [KEYS, ("station",), ("it's", "a.b")]
+    names = map(devices.device_name, ways)
     log = spark.read.parquet(str(write(tmp_path, given)))
     for offset, *found in log.select("offset", devices.message_kind(), *names).collect():
         one = given[offset]
-        assert found == [message_kind(one), *(device_name(one, keys, fallback=falls) for keys, falls in ways)], one
+        assert found == [message_kind(one), *(device_name(one, keys) for keys in ways)], one
     assert log.count() == len(given)
 
 
+@pytest.mark.slow
 def test_unset_clocks_and_a_quantity_that_names_nothing(spark, tmp_path):
     unset = "1970-01-01T00:00:03", "1970-01-01T00:00:03+01:00", "1971/2/1 9:00", "0001-01-01T00:00:00Z"
     times = dict.fromkeys(unset, ACCEPTED_S) | {"1960-01-01T00:00:00Z": -315_619_200, "1975-01-01": 157_766_400}
@@ -41,9 +42,10 @@ def test_unset_clocks_and_a_quantity_that_names_nothing(spark, tmp_path):
 @pytest.mark.slow
 def test_a_table_takes_the_readings_by_device_and_counts_the_other_messages(spark, tmp_path):
     messages = {
-        "v/fridge": b"4",
+        "v/fridge": b'{"ts":4}',
+        "zigbee2mqtt/door": b'{"last_seen":3000}',
         "v/oven": b'{"quantity":"temperature","reading":200}',
-        "acme/plug/tele/SENSOR": b'{"Time":"2020-01-01T00:00:00","t":1}',
+        "acme/plug/tele/SENSOR": b'{"Time":"2017-01-01T00:00:00","t":1}',
         "acme/plug/stat/STATUS8": b'{"u":1}',
         "tele/plug/SENSOR": b'{"Time":"1970-01-01T00:00:03","t":1}',
         "tele/plug/LWT": b"Online",
@@ -53,6 +55,6 @@ def test_a_table_takes_the_readings_by_device_and_counts_the_other_messages(spar
     lake.publish(*(stored_attributes(published(*one)) for one in messages.items()))
     lake.start(air=TableSettings(key=KEYS, every=("1d",)), whole=TableSettings(messages="all"))
     status = lake.run()
-    assert (status.rows, status.not_readings, status.rescued, len(lake.rows("whole"))) == (5, 2, 0, 7)
-    series = [("acme, plug", "t"), ("acme, plug", "u"), ("plug", "t"), ("v/fridge", "value"), ("v/oven", "reading")]
+    assert (status.rows, status.not_readings, status.rescued, len(lake.rows("whole"))) == (6, 2, 0, 8)
+    series = [("acme, plug", "t"), ("acme, plug", "u"), ("plug", "t"), ("v/fridge", "ts"), ("v/oven", "reading")]
     assert sorted((one["key"], one["quantity"]) for one in rows_of(lake.to, "air_1d")) == series

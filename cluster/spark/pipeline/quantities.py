@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 
 from cluster.config.pipeline import TableSettings
 from cluster.devices import FALLBACKS
+from cluster.payloads.presets import CLOCKS
 from cluster.spark.pipeline.columns import BATCH, DECIMAL, DERIVED, FIXED, IDENTIFIER, RESCUED, Sources
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import reading_columns
@@ -37,6 +38,8 @@ def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[t
         parts = [(places, _numbers(one)) for places, one in stored.get(DERIVED + name, ()) if one.type != pa.string()]
         for places, values in () if name in table.keys or table.columns.get(name) == "string" else stored.get(name, ()):
             counts = np.full(len(places), name not in reading.not_measured)
+            if name in CLOCKS and name not in table.columns and not state.is_released:
+                counts &= ~(_has(stored.get("station", []), places) & _has(stored.get("device", []), places))
             counts[has_one[places]] = named[places[has_one[places]]] == name
             if name in state.corrected and BATCH in rows.column_names:
                 batches = np.asarray(rows[BATCH].fill_null(0))[places]
@@ -53,6 +56,10 @@ def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[t
 
 def is_numeral(texts: pa.Array) -> pa.Array:
     return pc.and_not(*(pc.match_substring_regex(texts, one) for one in (DECIMAL, IDENTIFIER)))
+
+
+def _has(attribute: list[tuple[Places, pa.Array]], places: Places) -> npt.NDArray[np.bool_]:
+    return np.isin(places, np.concatenate([places[:0], *(at for at, _ in attribute)]))
 
 
 def _stored(rows: pa.Table, sources: Sources) -> dict[str, list[tuple[Places, pa.Array]]]:

@@ -43,6 +43,7 @@ async def test_the_mixed_fleet(tmp_path):
     assert answers(tmp_path) == {(one.topic, *truth(one)) for one in sent}
 
 
+@pytest.mark.slow
 @conversation
 async def test_a_delayed_will_without_a_preset_under_a_role(tmp_path):
     write_users(tmp_path, ana={"publish": "all", "receive": "all", "past": "all", "set": {"customer": "acme"}})
