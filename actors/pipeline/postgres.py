@@ -132,7 +132,7 @@ def table_id(to: str, name: str) -> str:
     return str(DeltaTable(uri, storage_options=options).metadata().id)
 
 
-def _arrays(batch: pa.RecordBatch, measures: tuple[str, ...]) -> list[list[object]]:
+def _arrays(batch: pa.RecordBatch, measures: tuple[str, ...]) -> list[object]:
     keys, quantities = batch["key"].to_pylist(), batch["quantity"].to_pylist()
     pairs = zip(keys, quantities, strict=True)
     return [
