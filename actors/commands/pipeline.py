@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import closing
 from functools import partial
 
 import click
@@ -204,7 +205,8 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
             for one in derived if settings.postgres else ():
                 from actors.pipeline.postgres import PostgresCopy
 
-                PostgresCopy(config).send(one.name)
+                with closing(PostgresCopy(config)) as copy:
+                    copy.send(one.name, only_known=one.name.rpartition("_")[2] not in settings.tables[name].every)
                 click.echo(f"{one.name} in PostgreSQL is up to date")
         except (CommandFailure, KittiwakeError) as error:
             failures.append(f"table {name}: {error}")

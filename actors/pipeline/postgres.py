@@ -78,10 +78,13 @@ class PostgresCopy:
             with self._connection.transaction():
                 self._copy(self._connection, name, only_known=only_known)
         except psycopg.Error as error:
-            connection, self._connection = self._connection, None
-            if connection is not None:
-                connection.close()
+            self.close()
             raise KittiwakeError(describe_error(error)) from None
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
 
     def _copy(self, connection: PrimaryConnection, name: str, *, only_known: bool) -> None:
         connection.execute(TRANSACTION_SETTINGS)

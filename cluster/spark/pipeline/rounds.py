@@ -128,16 +128,13 @@ class Pipeline:
             ):
                 return
         check_definition(table, given)
-        # A rebuild does not recompute expired windows, so a late reading for one must be merged before or after it.
-        if has_expired := table.state.expired_us is not None:
-            aggregate()
         if table.state.rebuild:
+            if table.state.expired_us is not None:
+                aggregate()  # a late reading must reach its expired window now, which the rebuild does not recompute
             steps = rebuild(self._spark, self._loader, self.log, table, rejected, settings, self._batch_rows)
             if not self._advance(table, rejected, "rebuilding", steps):
                 return
             upkeep.commit_rejected(table, table.state, rejected, settings)
-            if has_expired:
-                aggregate()
         self._tasks.pop(table.name, None)  # another process may have finished it
         if (selection := selection_of(settings)) not in table.state.selections:
             table.commit(replace(table.state, selections=[*table.state.selections, selection]), [])

@@ -19,7 +19,7 @@ from cluster.spark.pipeline.columns import FIXED, REJECTED, TIME, with_declared
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.files import rows_in, to_merge
 from cluster.spark.pipeline.loading import rescued_in, with_rescued
-from cluster.spark.pipeline.periods import expiry_us
+from cluster.spark.pipeline.periods import BEGIN_US, expiry_us
 from cluster.spark.pipeline.state import State, first_state, with_changes
 from cluster.spark.pipeline.status import view_of
 from cluster.spark.pipeline.tuning import INTERPRETED_ROWS, fuse, tune
@@ -38,9 +38,7 @@ def adopt(log: Log, table: Table, rejected: Table, settings: TableSettings) -> N
     state = table.state if table.state.generation else _recovered(log, table, rejected, settings)
     if not table.has_copy and (rows_in(table.files()) < state.rows or not table.state.generation):
         # Format 1 had no retention, so users deleted old rows themselves, and kept their aggregates.
-        # The oldest row does not show how far that went, because a late or misdated one may have arrived since.
-        logger.warning("table %s: rows may have been deleted, so its present aggregates stay as they are", table.name)
-        state = replace(state, expired_us=time.time_ns() // 1000)
+        state = replace(state, expired_us=BEGIN_US)  # the aggregates find out how far that went
     commit_rejected(table, state, rejected, settings)
     if ranges := table.changed_ranges():
         # Rows that were copied from another table must not pass for a later batch.
