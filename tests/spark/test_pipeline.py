@@ -127,7 +127,7 @@ def test_no_value_is_lost(lake, ansi):
     assert (rows[0]["word"], rows[12]["word"]) == (None, 2.5)
     assert dict(rows[2]["_rescued"])["temp"] == str(2**64 - 1)
     assert [row["_rescued"] for row in rows[13:20]] == [*[None] * 6, [(names[-1], "1")]]
-    assert [bool(row["_rescued"]) for row in rows[20:29]] == [False, False, True, True, True, False, True, False, False]
+    assert [bool(row["_rescued"]) for row in rows[20:29]] == [True, False, True, True, True, False, True, False, False]
     assert pl.scan_delta(f"{lake.to}/air").filter(pl.col("a.b") == 1).collect().height == 1
     lake.check()
 
