@@ -90,4 +90,4 @@ def _numbers(values: pa.Array) -> Numbers:
     numbers: Numbers = np.array(
         pc.if_else(is_numeral(encoded.dictionary), encoded.dictionary, "nan").to_pylist(), np.float64
     )
-    return numbers[np.asarray(encoded.indices)]
+    return np.asarray(numbers[np.asarray(encoded.indices)], np.float64)
