@@ -26,6 +26,7 @@ from cluster.spark.places import inside
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, NAME_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, SHARED_PREFIX
 
+RESULT_MARKS = (SCOPE_ATTRIBUTE, DERIVED_ATTRIBUTE)
 _OPERATORS = {"==": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _MAPS = {"number": ("numbers", "integers"), "string": ("strings",), "bool": ("flags",)}
 
@@ -54,7 +55,7 @@ def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
 
 def is_result() -> Column:
     """Return whether a row was computed from readings, so that a table or a job that reads it would count twice."""
-    return _is_of(SCOPE_ATTRIBUTE, "string") | _is_of(DERIVED_ATTRIBUTE, "string")
+    return any_of([_is_of(name, "string") for name in RESULT_MARKS])
 
 
 def truth(node: Tree, rows: DataFrame) -> Column:

@@ -20,10 +20,12 @@ from pyspark.sql import DataFrame, SparkSession
 
 from cluster.config.pipeline import REJECTED_SUFFIX, TableSettings
 from cluster.language.filter import parse
+from cluster.language.text import tree_of_text
 from cluster.output import evaluate
 from cluster.output.reader import Log
 from cluster.output.subscribed import subscribed_rows
 from cluster.reading_time import STAMPS
+from cluster.spark.filters import RESULT_MARKS
 from cluster.spark.pipeline import tuning
 from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared
 from cluster.spark.pipeline.delta import Table
@@ -37,7 +39,6 @@ from cluster.spark.pipeline.typed import Converter, Survey, shape_of
 from cluster.spark.segments import copied, read_ranges, replanning
 from cluster.spark.storage import SparkStorage
 from cluster.wire.content import CONTENT
-from cluster.wire.results import DERIVED_ATTRIBUTE
 
 TASK_ROWS = 100_000
 """A batch gets one task, and thus one file, for each of this many rows, or fewer."""
@@ -207,7 +208,7 @@ class BatchLoader:
 
 
 def _survey(log: Log, batch: Batch, settings: TableSettings) -> Survey:
-    selection, result = parse(settings.selection), parse(f"{DERIVED_ATTRIBUTE} is string").tree
+    selection, result = parse(settings.selection), tree_of_text(" or ".join(f"{one} is string" for one in RESULT_MARKS))
     count, shape = 0, Shape()
     for slot, offsets in batch.ranges.items():
         for part in log.rows(slot, *offsets, ["publisher", *evaluate.COLUMNS]):
