@@ -35,7 +35,7 @@ from cluster.spark.pipeline.files import DataFile, rows_in
 from cluster.spark.pipeline.quantities import is_numeral
 from cluster.spark.pipeline.state import Batch, State, next_batch, position
 from cluster.spark.pipeline.status import view_of
-from cluster.spark.pipeline.typed import Converter, Survey, shape_of
+from cluster.spark.pipeline.typed import COUNTED_MAX, Converter, Survey, shape_of
 from cluster.spark.segments import copied, read_ranges, replanning
 from cluster.spark.storage import SparkStorage
 from cluster.wire.content import CONTENT
@@ -185,7 +185,7 @@ class BatchLoader:
         assumed = {
             name: maps | {NUMERALS} if "strings" in maps and not survey else maps for name, maps in shape.items()
         }
-        is_trial = self._general_batches.get(table.name, 0) < number
+        is_trial = self._general_batches.get(table.name, 0) < number and len(shape) <= COUNTED_MAX
         files, rescued = write(tried, assumed, is_trial)
         if not rescued:
             return tried, files, rescued

@@ -59,6 +59,8 @@ from cluster.wire.results import HIDDEN
 SAMPLE_VALUES = 1000
 SHAPE_MAX = 100_000
 """The driver collects this many names of a batch. The values of any others are rescued."""
+COUNTED_MAX = 200
+"""For more attributes, planning a count of a row's stored values takes longer than it saves."""
 ORIGIN = {"_publisher": "publisher", "_accepted": "time_accepted", "_slot": "slot", "_offset": "offset"}
 _INTEGER = r"\A\s*[+-]?\d{1,19}\s*\z"
 _NAMES = " || ".join(f"map_keys({one})" for one in MAPS)
@@ -282,7 +284,8 @@ def _rescued(is_stored: dict[str, str], is_trial: bool) -> str:
     names = f"array_except({_NAMES}, array({stored}))"
     value = _first([f"string({one}[name])" for one in MAPS])
     entries = f"transform(filter({names}, name -> {_IS_VISIBLE}), name -> (name, {value}))"
-    return f"IF({has_more}, map_from_entries(get(filter(array({entries}), one -> size(one) > 0), 0)), NULL)"
+    rescued = f"map_from_entries(get(filter(array({entries}), one -> size(one) > 0), 0))"
+    return f"IF({has_more}, {rescued}, NULL)" if len(is_stored) <= COUNTED_MAX else rescued
 
 
 def _sum(terms: Sequence[str]) -> str:
