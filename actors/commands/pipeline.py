@@ -197,7 +197,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
             derived = erasing.aggregates_of(tables, name)
             family = [one for one in (tables(name), tables(name + REJECTED_SUFFIX), *derived) if one.refresh()]
             count = family[0].state.erased[request].rows if family and request in family[0].state.erased else 0
-            click.echo(f"table {name}: erased {count:,} rows")
+            click.echo(f"table {name}: erased {count:,} rows" + ("" if count else f"; none had the name {device!r}"))
             unhandled -= {one.name for one in family}
             for one in family:
                 kept = one.delta.metadata().configuration.get(delta.RETENTIONS[0], "1 week").removeprefix("interval ")
@@ -209,7 +209,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
                     copy.send(one.name, only_known=one.name.rpartition("_")[2] not in settings.tables[name].every)
                 click.echo(f"{one.name} in PostgreSQL is up to date")
         except (CommandFailure, KittiwakeError) as error:
-            failures.append(f"table {name}: {error}")
+            failures.append(f"table {name}: {str(error).removeprefix(f'table {name} ')}")
     age_s = config.output.retention_age_s
     copies += [
         f"aggregates of expired rows, in a table whose key is no longer {', '.join(first)}: until they expire",

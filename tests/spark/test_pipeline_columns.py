@@ -123,7 +123,7 @@ def test_a_rejected_row_keeps_the_name_that_its_side_topic_implies(lake):
 
 
 @pytest.mark.slow
-def test_derived_columns_are_aggregated_and_survive_bad_values(lake, any_size):
+def test_derived_columns_are_aggregated_and_survive_bad_values(lake, any_size, caplog):
     derive = {
         "wet": "coalesce(rh, RH, `a.b c`) -- three spellings",
         "t": "if(station = 'a', t - 1, t)",
@@ -131,6 +131,7 @@ def test_derived_columns_are_aggregated_and_survive_bad_values(lake, any_size):
         "root": "sqrt(t - 1)",
         "code": "to_number(state, '9')",
         "loud": "upper(state)",
+        "typo": "tmp * 2",
         "late": "hour(time) > 11",
     }
     table = TableSettings(every=("1h",), stamps="start", columns={"state": "string"}, derive=derive)
@@ -142,6 +143,7 @@ def test_derived_columns_are_aggregated_and_survive_bad_values(lake, any_size):
     ]
     assert sums(lake) == {"wet": 7, "t": 0, "ratio": 8, "root": 1, "code": 5, "RH": 1, "rh": 2, "a.b c": 4}
     assert status.rescued_values == {"t": 1, "derive.ratio": 1, "derive.root": 1, "derive.code": 1}
+    assert [one.split()[2] for one in caplog.messages if "uses no attribute" in one] == ["derive.typo"]
     lake.start(air=TableSettings(every=("1h",), stamps="start", columns=table.columns, derive={"t": "t + 10"}))
     lake.pipeline.rebuild("air")
     assert lake.run().rescued_values == {"t": 1}

@@ -6,7 +6,7 @@ An expression sees attributes, not columns, whose names and types depend on what
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
 from pyspark.errors import PySparkException
@@ -23,9 +23,17 @@ FAILED_PREFIX, FAILED = "derive.", "failed"
 
 def inputs_of(expression: str, table: TableSettings) -> Columns:
     """Return the types of the attributes that an expression may use. Every word counts, as unused ones cost nothing."""
-    names = (word or quoted.replace("``", "`") for quoted, word in re.findall(r"`((?:``|[^`])+)`|(\w+)", expression))
     kinds = {table.time: "timestamp", **declared(table)}
-    return {name: kinds.get(name, "double") for name in names} | {TIME: "timestamp"}
+    return {name: kinds.get(name, "double") for name in _words(expression)} | {TIME: "timestamp"}
+
+
+def unfed(table: TableSettings, attributes: Collection[str]) -> list[str]:
+    """Return the derived columns that use none of these attributes, which suggests a misspelt name."""
+    return [name for name, one in table.derive.items() if {TIME, table.time, *attributes}.isdisjoint(_words(one))]
+
+
+def _words(expression: str) -> list[str]:
+    return [word or quoted.replace("``", "`") for quoted, word in re.findall(r"`((?:``|[^`])+)`|(\w+)", expression)]
 
 
 def corrected(table: TableSettings) -> set[str]:

@@ -14,6 +14,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import cache
 
 from msgspec.structs import replace
 from pyspark.sql import DataFrame, SparkSession
@@ -29,7 +30,7 @@ from cluster.spark.filters import RESULT_MARKS
 from cluster.spark.pipeline import tuning
 from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared
 from cluster.spark.pipeline.delta import Table
-from cluster.spark.pipeline.derived import corrected, strictly
+from cluster.spark.pipeline.derived import corrected, strictly, unfed
 from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, rows_in
 from cluster.spark.pipeline.quantities import is_numeral
@@ -66,6 +67,7 @@ class BatchLoader:
         self._converters: dict[str, Converter] = {}
         self._shapes: dict[str, Shape] = {}
         self._general_batches: dict[str, int] = {}
+        self._warn_once = cache(logger.warning)
 
     def load(self, storage: SparkStorage, log: Log, table: Table, settings: TableSettings, rows_max: int) -> None:
         table.add_columns(with_declared(table.columns, settings))
@@ -130,6 +132,8 @@ class BatchLoader:
                 rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, failed)]
             if others is not None and rows_in(files + rejected) < count:
                 state = replace(state, not_readings=state.not_readings + others.coalesce(tasks).count())
+        for name in unfed(settings, layout.held) if files else ():
+            self._warn_once("table %s: derive.%s uses no attribute that a reading has had so far", table.name, name)
         if files or rejected:
             state = replace(with_rescued(state, rescued), batch=number, rows=state.rows + rows_in(files))
             state = replace(state, rejected=state.rejected + rows_in(rejected), rejected_files=rejected)
