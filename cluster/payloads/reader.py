@@ -243,7 +243,7 @@ class PayloadReader:
             found = collector.finish()
             if problem:
                 self.losses.record(topic, payload, self.client_id, meaning, problem)
-            if count > 1 and not meaning.split:
+            if count > 1 and not (meaning.split or meaning.about(payload)):
                 self.losses.record_unsplit(topic, self.client_id, count)
             if collector.skipped:
                 self.losses.record_skipped(topic, self.client_id, collector.skipped, collector.skips)

@@ -73,9 +73,8 @@ class TopicMeaning(msgspec.Struct, frozen=True):
         side = self.side
         if side and side.kind == LOCATION_OR_WILL:
             return About("will", side.names) if _WILL.search(payload) else None
-        if (
-            side and side.kind == "availability" and payload
-        ):  # anything but a state may be a reading, as in users/online
+        if side and side.kind == "availability" and payload:
+            # Anything but a state may be a reading, as in users/online.
             return About(str(state.lastgroup), side.names) if (state := _STATE.match(payload)) else None
         return side
 
