@@ -35,7 +35,7 @@ class Grid(NamedTuple):
         is_earlier = np.full(len(times), self.stamps == "end")
         for end_us, _, stamps in reversed(self.former):
             is_earlier[times <= end_us] = stamps == "end"
-        return np.maximum(np.clip(times, BEGIN_US, END_US - 1) - is_earlier, BEGIN_US)
+        return np.asarray(np.maximum(np.clip(times, BEGIN_US, END_US - 1) - is_earlier, BEGIN_US))
 
     def starts(self, moments: Integers) -> Integers:
         step_us = self._step_us

@@ -85,7 +85,7 @@ def merge(storage: SparkStorage, table: Table, settings: TableSettings, report: 
         tune(storage.spark, rows_in(small))
         fuse(storage.spark, rows_in(small) > INTERPRETED_ROWS)
         columns = table.columns_in(small)
-        order = [F.to_date(TIME), *(f"`{key}`" for key in settings.keys if key in columns), TIME]
+        order = [F.to_date(TIME), *(F.col(f"`{name}`") for name in (*settings.keys, TIME) if name in columns)]
         rows = table.read(storage, small, columns).coalesce(1).sortWithinPartitions(*order)
         table.commit(table.state, [file for file, _ in table.write(storage, rows)], small, changes_data=False)
 
