@@ -194,8 +194,11 @@ class Privacy:
         # `secret` has the names whose exact values must not leave: those that the rules name, and their copies.
         secret = (removed | coarsened) & account.seen.keys()
         secret |= account.copies(secret) - computed.names
+        # A side topic such as cmnd/NAME/POWER has its device's name, although it gives no attribute for it.
+        names = content.about.names if content and content.about else {}
+        implied = [one for name, one in names.items() if name not in raw and is_removed(name)]
         try:
-            attributes, masked = self._changed_attributes(raw, account.seen, secret, computed)
+            attributes, masked = self._changed_attributes(raw, account.seen, secret, computed, implied)
         except UndecidedError:
             return Withheld("coarsen")
         # A boolean or a small number may equal a hidden one by chance or be its copy. That cannot be decided, so the
@@ -241,14 +244,15 @@ class Privacy:
         return Leaves(reading, reading.time_us + interval_us)
 
     def _changed_attributes(
-        self, raw: Mapping[str, Any], seen: Mapping[str, Any], secret: set[str], computed: Computed
+        self, raw: Mapping[str, Any], seen: Mapping[str, Any], secret: set[str], computed: Computed, implied: list[str]
     ) -> tuple[dict[str, Any], Mask]:
         """Return the attributes that leave, and the mask for the values that do not. Raises UndecidedError.
 
         Args:
             secret: The names in `seen` whose values leave coarsened or not at all.
+            implied: The private values that only the topic has.
         """
-        if not secret and self._only is None:
+        if not (secret or implied) and self._only is None:
             return {**raw, **self.settings.set}, _NO_MASK
         paths = paths_of(raw)
         # A secret attribute is kept only if a coarsener is about to replace its value. Its copies are removed.
@@ -271,7 +275,7 @@ class Privacy:
         left = attributes | self.settings.set
         # The values that do not leave unchanged are also masked where they are part of a text: in the keys of a
         # condition's result, and in the topic.
-        masked = Mask([seen[name] for name in secret if left.get(name) != seen[name]])
+        masked = Mask([seen[name] for name in secret if left.get(name) != seen[name]] + implied)
         levels = f"/{raw.get(TOPIC, '')}/"
         for name, value in attributes.items():
             if type(value) is str and name in computed.keys:

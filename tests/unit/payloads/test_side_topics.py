@@ -57,8 +57,9 @@ def test_a_malformed_mark_is_none(content):
 
 
 @pytest.mark.parametrize("rules", [{}, {"without": ["lat"]}, {"without": ["station"]}, {"only": ["topic", "value"]}])
-def test_a_gateway_forwards_the_mark_but_no_hidden_name(rules):
-    attributes = decode(published("tele/anabel/LWT", b"Offline", is_will=True))
+@pytest.mark.parametrize("topic", ["tele/anabel/LWT", "stat/anabel/POWER"])
+def test_a_gateway_forwards_the_mark_but_no_hidden_name(rules, topic):
+    attributes = decode(published(topic, b"Offline", is_will=True))
     reading, privacy = Reading(attributes, take_content(attributes)), Privacy(settings(**rules), b"salt", READER)
     data = encoded(Route("site/", stamp=gateway_stamp).outgoing(reading, privacy, 0).reading, 999, 99)
     assert message_kind(decode(data)) == "will"
