@@ -103,10 +103,8 @@ class Scanner:
         order = np.lexsort((times, keys, starts))
         times, keys, starts = times[order], keys[order], starts[order]
         is_first = run_starts(starts, keys)
-        groups, ranks = (
-            np.cumsum(is_first),
-            np.maximum.accumulate(np.arange(len(rows)) * (is_first | run_starts(times))),
-        )
+        groups = np.cumsum(is_first, dtype=np.int64)
+        ranks = np.maximum.accumulate(np.arange(len(rows)) * (is_first | run_starts(times)))
         # The rows are sorted once for all quantities. A reading is then the complex number (rank, value), where rows
         # with the same key and time share a rank, because NumPy sorts such nearly ordered pairs in linear time.
         readings, positions = {}, np.argsort(order)
