@@ -10,7 +10,10 @@ INTERPRETED_ROWS = 5000
 """For up to this many rows, generating and compiling code takes longer than it saves."""
 SESSION = {
     # Spark's planner is too large for the optimizing compiler to pay off, so only much hotter code gets it.
-    JAVA_OPTIONS: "-XX:+UseParallelGC -XX:Tier4InvocationThreshold=100000 -XX:Tier4CompileThreshold=300000",
+    JAVA_OPTIONS: (
+        "-XX:+UseParallelGC -XX:Tier4InvocationThreshold=200000 -XX:Tier4MinInvocationThreshold=24000 "
+        "-XX:Tier4CompileThreshold=600000 -XX:Tier4BackEdgeThreshold=1000000"
+    ),
     # These two serve only error messages and the web UI.
     "spark.python.sql.dataFrameDebugging.enabled": "false",
     "spark.sql.ui.explainMode": "simple",
