@@ -39,7 +39,7 @@ FROM (
         lag(value) OVER (PARTITION BY key, quantity ORDER BY taken_s) AS previous
     FROM ledger WHERE quantity NOT IN ('lat', 'lon')
 ) GROUP BY ALL ORDER BY ALL"""
-UNLISTED = {"last_seen", "tst", "ts", "params.ts", "switch:0.id", "params.switch:0.id"}
+UNLISTED = {"switch:0.id", "params.switch:0.id"}
 """The numbers in the payloads that the ledger does not list as measurements."""
 
 
