@@ -47,6 +47,11 @@ def process_tree(root: int) -> list[int]:
     return tree
 
 
+def tree_cpu_s(root: int) -> float:
+    """Return the CPU time of a process and all its descendants, including those that have ended."""
+    return sum(int(ticks) for pid in process_tree(root) for ticks in _stat(pid)[11:15]) / _TICKS_PER_S
+
+
 def slice_pids(status: Mapping[str, Any]) -> dict[str, int]:
     """Return each process of a cluster's slices once, named after its slice, or "shared" if it has several."""
     return {

@@ -37,24 +37,25 @@ Counts = list[tuple[int, float]]
 """A growing number of readings, each with the time at which it was reached."""
 
 
-async def _publish(client: Client, rate: int, seconds: float, first: int) -> Counts:
-    rng, size, begun_s = random.Random(first), max(round(rate * BATCH_S), 1), time.monotonic()
+async def publish(client: Client, rate: int, seconds: float, first: int) -> Counts:
+    step_s = max(BATCH_S, 1 / rate)
+    rng, size, begun_s = random.Random(first), round(rate * step_s), time.monotonic()
     acknowledged: Counts = []
-    for number in range(round(seconds / BATCH_S)):
-        await asyncio.sleep(begun_s + number * BATCH_S - time.monotonic())
+    for number in range(round(seconds / step_s)):
+        await asyncio.sleep(begun_s + number * step_s - time.monotonic())
         stations = (f"s{rng.randrange(STATIONS)}" for _ in range(size))
         await client.publish_many([{"station": one, "no2": rng.random(), "temp": rng.random()} for one in stations])
         acknowledged.append((first + (number + 1) * size, time.monotonic()))
     return acknowledged
 
 
-async def _watch(count: Callable[[], int], seen: Counts) -> None:
+async def watch(count: Callable[[], int], seen: Counts) -> None:
     while True:
         seen.append((await asyncio.to_thread(count), time.monotonic()))
         await asyncio.sleep(POLL_S)
 
 
-def _latencies(acknowledged: Counts, seen: Counts) -> dict[str, float]:
+def latencies(acknowledged: Counts, seen: Counts) -> dict[str, float]:
     assert seen[-1][0] == acknowledged[-1][0], f"{seen[-1][0]} of {acknowledged[-1][0]} readings have arrived"
     found = sorted(seen[bisect_left(seen, (count, 0))][1] - at_s for count, at_s in acknowledged)
     shares = {"p50_s": 0.5, "p95_s": 0.95, "max_s": 1}
@@ -74,26 +75,26 @@ async def measure(folder: str, url: str, rate: int, seconds: float) -> dict[str,
     async def arrival(count: int) -> None:
         async with asyncio.timeout(PATIENCE_S):
             while not all(one and one[-1][0] >= count for one in seen.values()):
-                for watch in filter(asyncio.Task.done, watches):
-                    watch.result()
+                for task in filter(asyncio.Task.done, watches):
+                    task.result()
                 await asyncio.sleep(POLL_S)
 
     async with command_process("edge", folder, pipeline=pipeline) as (_, address), connect(address) as client:
         config = load_config(Path(folder, "config.yaml"))
         counters = {"table": lambda: table_statuses(config)[0].rows, "postgres": in_postgres}
         seen: dict[str, Counts] = {name: [] for name in counters}
-        warm_up = (await _publish(client, rate, 1, 0))[-1][0]
-        watches = [asyncio.create_task(_watch(count, seen[name])) for name, count in counters.items()]
+        warm_up = (await publish(client, rate, 1, 0))[-1][0]
+        watches = [asyncio.create_task(watch(count, seen[name])) for name, count in counters.items()]
         try:
             await arrival(warm_up)
             begun_s = time.monotonic()
-            acknowledged = await _publish(client, rate, seconds, warm_up)
+            acknowledged = await publish(client, rate, seconds, warm_up)
             await arrival(acknowledged[-1][0])
         finally:
-            for watch in watches:
-                watch.cancel()
+            for task in watches:
+                task.cancel()
     achieved = round((acknowledged[-1][0] - warm_up) / max(acknowledged[-1][1] - begun_s, seconds))
-    return {"readings_per_s": achieved} | {name: _latencies(acknowledged, one) for name, one in seen.items()}
+    return {"readings_per_s": achieved} | {name: latencies(acknowledged, one) for name, one in seen.items()}
 
 
 def main(arguments: list[str] | None = None) -> None:

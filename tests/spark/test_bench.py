@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +11,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from bench.spark import command as bench
+from bench.spark import cost
 
 
 @pytest.mark.slow
@@ -43,6 +45,13 @@ def test_it_measures_the_tables(spark: SparkSession, tmp_path: Path) -> None:
     assert set(values["tables"]["station_hour"]) == {"spark", "duckdb", "polars"}
     assert values["tables"]["files_per_day"] == 2
     assert len(values["bars"]) == 4
+
+
+@pytest.mark.slow
+def test_it_measures_the_cost(capsys: pytest.CaptureFixture[str]) -> None:
+    cost.main(["small", "bulk", "--warm-up-s", "1", "--seconds", "3", "--rows", "2000", "--repeats", "1"])
+    found = json.loads(capsys.readouterr().out)
+    assert all(value > 0 for part in ("small", "bulk") for value in found[part]["ours"].values())
 
 
 def test_what_is_lost_and_doubled() -> None:
