@@ -84,7 +84,8 @@ def _measured(name, value, table):
     """Return a value as a number if the aggregates count it, and else as anything but a number."""
     kind = table.columns.get(name)
     if name not in FALLBACKS:
-        value = _number(value) if kind in ("double", "long") else number_if_obvious(value)
+        is_declared = kind == "double" or (kind == "long" and str(value).isdigit())
+        value = _number(value) if is_declared else number_if_obvious(value)
     if type(value) not in (int, float):
         return value
     is_exact = type(value) is float or abs(value) < 2**53 or (kind == "long" and -(2**63) <= value < 2**63)
