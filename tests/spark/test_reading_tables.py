@@ -55,7 +55,11 @@ def test_the_guide_reads_no_replaced_file_and_old_versions_stay_readable(spark, 
 
 def test_what_cannot_be_read_is_refused_by_name(spark, tmp_path):
     write_deltalake(tmp_path / "parts", pa.table({"day": [1], "x": [1]}), partition_by="day")
-    for name, version, reason in [("parts", None, "partitioning"), ("parts", 7, "version 7"), ("none", None, "cannot read")]:
+    for name, version, reason in [
+        ("parts", None, "partitioning"),
+        ("parts", 7, "version 7"),
+        ("none", None, "cannot read"),
+    ]:
         with pytest.raises(SparkError, match=f"{name}.*{reason}"):
             read_table(spark, tmp_path / name, version=version)
     assert not (tmp_path / "none").exists()
