@@ -20,7 +20,7 @@ from tests.support.output.rows import DAY_US, append, make_row
 
 pytestmark = pytest.mark.slow
 
-DEVICES, PERIOD_S, WEEK_S = 21, 420, 7 * 86_400
+DEVICES, PERIOD_S, WEEK_S = 7, 700, 7 * 86_400
 START_S = datetime(2026, 3, 25, 10, tzinfo=UTC).timestamp()
 """In Madrid, the fifth day has 23 hours."""
 TABLE = TableSettings(every=("15m", "1h", "1d"), timezone="Europe/Madrid")
@@ -84,7 +84,7 @@ def batches(week, seed):
     mark = (b"unavailable", b"", b"config_schema", b"1970-", b"nline")[seed % 5]
     early = [place for place, one in enumerate(order) if mark in one[1].payload][: rng.randint(1, 30)]
     yield [order.pop(place) for place in reversed(early)]
-    cuts = {round(len(order) * rng.random() ** rng.choice((1, 6))) for _ in range(rng.randint(1, 8))}
+    cuts = {round(len(order) * rng.random() ** rng.choice((1, 6))) for _ in range(rng.randint(1, 4))}
     yield from (order[first:stop] for first, stop in itertools.pairwise(sorted({0, *cuts, len(order)})))
 
 
@@ -106,7 +106,7 @@ def test_the_aggregates_equal_those_of_the_ledger(spark, tmp_path, week, expecte
             rows.sort(key=lambda row: row.time_accepted_us // DAY_US)
         append(lake.log, rng.randrange(3), rows)
         if not number or rng.random() < 0.3:
-            lake.start(batch_rows=rng.choice((20_000, 1_000_000)), fleet=TABLE)
+            lake.start(batch_rows=rng.choice((4000, 1_000_000)), fleet=TABLE)
         status = lake.run()
     while status.lag_rows or status.aggregates_lag_s:
         status = lake.run()

@@ -13,7 +13,7 @@ import pytest
 
 from actors.pipeline.places import settings_of, table_statuses
 from actors.storage.output_storage import output_location
-from bench.common.servers import s3_server
+from bench.common.servers import LOOPBACK, s3_server, serving
 from cluster.config import load_config
 from cluster.output.disk import open_disk
 from tests.spark.clusters import ROOT, Installation
@@ -26,6 +26,16 @@ from tests.support.outside import needs_programs
 from tests.support.waiting import deadline
 
 pytestmark = pytest.mark.slow
+
+
+def rotated_keys(s3, credentials):
+    """Restart SeaweedFS with another secret key, because `weed server` reads its keys only once."""
+    folder, command = Path(f"/proc/{s3.pid}/cwd").resolve(), Path(f"/proc/{s3.pid}/cmdline").read_text()
+    for keys in (credentials, folder / "s3.json"):
+        keys.write_text(keys.read_text().replace(s3.secret_key, "rotated"))
+    os.kill(s3.pid, signal.SIGKILL)
+    os.waitid(os.P_PID, s3.pid, os.WEXITED | os.WNOWAIT)
+    return serving(command.split("\0")[:-1], (LOOPBACK, int(s3.endpoint.rpartition(":")[2])), cwd=folder)
 
 
 def test_a_cluster_loads_the_tables_also_after_the_keys_are_rotated(tmp_path):
@@ -45,9 +55,10 @@ def test_a_cluster_loads_the_tables_also_after_the_keys_are_rotated(tmp_path):
                 await asyncio.sleep(1)
         assert_equals_batch_run(output_location(config), settings_of(config))
 
-    def accepts_keys():
+    def is_serving():
         with contextlib.suppress(OSError):
-            return open_disk(output_location(config)).names("")
+            open_disk(settings_of(config).to).upload("probe", bytes(100_000))
+            return not table_statuses(config)[0].error
 
     with s3_server() as s3, spark.standalone() as master:
         place = {"to": "s3://city/lake", "endpoint": s3.endpoint, "region": "us-east-1", "credentials_file": "s3.ini"}
@@ -62,12 +73,10 @@ def test_a_cluster_loads_the_tables_also_after_the_keys_are_rotated(tmp_path):
         with subprocess.Popen(command, cwd=ROOT, env=spark.environment | {"PYSPARK_SUBMIT_ARGS": submit}) as process:
             try:
                 asyncio.run(loaded())
-                for keys in (tmp_path / "s3.ini", Path(f"/proc/{s3.pid}/cwd/s3.json")):
-                    keys.write_text(keys.read_text().replace(s3.secret_key, "rotated"))
-                os.kill(s3.pid, signal.SIGHUP)
-                asyncio.run(eventually(accepts_keys))
-                write_rows(open_disk(output_location(config)), 0, readings(200, 100))
-                asyncio.run(loaded())
+                with rotated_keys(s3, tmp_path / "s3.ini"):
+                    asyncio.run(eventually(is_serving))
+                    write_rows(open_disk(output_location(config)), 0, readings(200, 100))
+                    asyncio.run(loaded())
             finally:
                 process.terminate()
     assert any("s3a://city/lake/air/" in one.read_text() for one in tmp_path.glob("worker-*/*/*/stderr"))
