@@ -289,7 +289,8 @@ def test_windows_of_rows_deleted_before_an_upgrade_stay_and_take_late_readings(t
     meters.source.commit(replace(meters.source.state, expired_us=5 * 10**6), [])
     meters.update()
     assert meters.found() == before
-    write_deltalake(meters.other(), arrow([("b", 5, 1)]), mode="append", schema_mode="merge")
+    added = arrow([("b", 2 * HOUR, 1), ("a under a new key", 5, 0)])
+    write_deltalake(meters.other(), added, mode="append", schema_mode="merge")
     meters.follow()
     meters.source.commit(replace(meters.source.state, generation="b", rebuilt_batch=meters.source.state.batch), [])
     meters.load(("a", 6, 0))
@@ -325,3 +326,10 @@ def test_a_small_round_reads_and_writes_little_of_an_old_table(tmp_path, monkeyp
     assert max(opened) < files.OPEN_FILE_ROWS
     assert len(meters.target.files()) <= files.MERGED_FILES + 2
     meters.check()
+
+
+def test_a_released_table_keeps_its_utc_hours(tmp_path):
+    meters = Meters(tmp_path, timezone="Asia/Kolkata")
+    meters.source.commit(replace(meters.source.state, is_released=True), [])
+    meters.load(("a", 600, 1), ("a", 3000, 2))
+    assert [one[:3] for one in meters.found()] == [("a", 0, 2)]

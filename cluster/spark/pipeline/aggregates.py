@@ -31,6 +31,7 @@ logger = logging.getLogger(__name__)
 
 
 def is_current(source: Table, target: Table, settings: TableSettings) -> bool:
+    settings = _in_force(source, target, settings)
     if not target.exists or target.state.definition != _definition(source.state, settings):
         return False
     return target.state.batch >= source.state.batch and not target.state.stale
@@ -41,6 +42,7 @@ def update(
     source: Table, target: Table, settings: TableSettings, period: Period, rows_max: int, report: Callable[[str], None]
 ) -> None:
     """Add the new rows, compute the stale windows of about `rows_max` rows, and delete the expired windows."""
+    settings = _in_force(source, target, settings)
     if not target.refresh():
         target.reset(AGGREGATE, State(generation=secrets.token_hex(8), definition={}))
     draft = Draft(target, expires=settings.aggregates_retention_s is not None)
@@ -64,9 +66,10 @@ def update(
     for first, last in sorted(state.stale):
         low, high = max(low, grid.floor(first)), grid.ceiling(last + 1)
         for windows, stored, end in _recomputed(scanner, draft, low, high) if scanner.rows_read < rows_max else ():
-            # Before the border, the rows can only add a window, or the columns that it lacks.
-            same = aligned(stored, windows)
-            is_whole = (same["readings"] == 0) | (np.isnan(same["first"]) & (same["readings"] == windows["readings"]))
+            # Before the border, the rows can only fill an empty period, or the columns that a window lacks. Any other
+            # period may already count them under a former key.
+            same, is_new = aligned(stored, windows), ~np.isin(windows[START], stored[START])
+            is_whole = is_new | (np.isnan(same["first"]) & (same["readings"] == windows["readings"]))
             gone = stored[~among(stored, windows) & (stored[START] >= border)]
             draft.put(windows[is_whole | (windows[START] >= border)], gone)
             low = end
@@ -85,6 +88,11 @@ def erase(target: Table, key: str) -> int:
     count = draft.delete(key=key)
     draft.commit(state)
     return count
+
+
+def _in_force(source: Table, target: Table, settings: TableSettings) -> TableSettings:
+    """A table of format 1 keeps its UTC hours, on which its queries and subscribers may rely."""
+    return replace(settings, timezone="UTC") if source.state.is_released and target.name.endswith("_1h") else settings
 
 
 def _definition(source: State, table: TableSettings) -> dict[str, str]:

@@ -131,6 +131,9 @@ class Pipeline:
         if table.state.rebuild:
             if table.state.expired_us is not None:
                 aggregate()  # a late reading must reach its expired window now, which the rebuild does not recompute
+                targets = (self._table(aggregate_name(table.name, one)) for one in settings.every)
+                if any(one.exists and one.state.batch < table.state.batch for one in targets):
+                    raise ConflictError(table.name)
             steps = rebuild(self._spark, self._loader, self.log, table, rejected, settings, self._batch_rows)
             if not self._advance(table, rejected, "rebuilding", steps):
                 return
