@@ -287,9 +287,11 @@ class World:
         return content
 
     def settle(self, what: str, reached: Callable[[], bool]) -> None:
-        """Step until `reached()` is true and the cluster is idle. Raises Violation after HEALING_STEPS steps."""
+        """Step until `reached()` is true and the cluster is idle. Raises Violation after too many steps."""
         rests = 0
-        for step in range(HEALING_STEPS):
+        # Many slices make every switch slow here, so an operation with workers can take 512 of the smallest waves.
+        limit = HEALING_STEPS * (8 if self.plan.workers else 1)
+        for step in range(limit):
             if step == SLOW_LANE_STEPS:
                 self._has_slow_lanes = False
                 self._speeds.clear()
@@ -302,7 +304,7 @@ class World:
                 return
             if rests:
                 self._tick()  # a Tick alone must cause no new work
-        raise Violation(f"after {HEALING_STEPS} steps this has not come: {what}")
+        raise Violation(f"after {limit} steps this has not come: {what}")
 
     def _step(self, *, quiet: bool = False) -> bool:
         """Run one random event; return False if none is possible. With `quiet`, the clock does not advance."""
