@@ -78,7 +78,7 @@ def test_what_is_a_reading(spark: SparkSession, tmp_path: Path) -> None:
     given: list[dict[str, Any]] = [
         {**shared, "quantity": "no2", "no2": 45.5, "time": 1_500_000_000},
         {**shared, "quantity": "no2", "no2": 45, "time": 1_500_000_000.25},
-        {**shared, "quantity": "no2", "pm10": 3.0},  # names a quantity that is missing
+        {**shared, "quantity": "no2", "pm10": 3.0},  # a quantity that names nothing is ignored
         {**shared, "quantity": "no2", "no2": "high"},
         {**shared, "quantity": "no2", "no2": None},
         {"no2": 1.0, "o3": 2, "altitude": 600, "lat": 1.0, "lon": 2.0, "time": 2**64 - 1},  # invalid time, no station
@@ -92,6 +92,7 @@ def test_what_is_a_reading(spark: SparkSession, tmp_path: Path) -> None:
     assert rows == [
         (0, "roof", "no2", 45.5, 40.0, -3.5),
         (1, "roof", "no2", 45.0, 40.0, -3.5),
+        (2, "roof", "pm10", 3.0, 40.0, -3.5),
         (5, None, "no2", 1.0, 1.0, 2.0),
         (5, None, "o3", 2.0, 1.0, 2.0),
     ]
@@ -99,7 +100,7 @@ def test_what_is_a_reading(spark: SparkSession, tmp_path: Path) -> None:
         row[0]
         for row in found.selectExpr("unix_micros(time) as us", "offset").orderBy("offset").dropDuplicates().collect()
     ]
-    assert sorted(times) == [1_500_000_000_000_000, 1_500_000_000_250_000, accepted]
+    assert sorted(times) == [1_500_000_000_000_000, 1_500_000_000_250_000, accepted, accepted]
 
 
 # -- finished runs
