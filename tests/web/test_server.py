@@ -133,9 +133,11 @@ async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_
             assert (answer.status, list(await answer.json())) == (400, ["error"])
         async with site.connect() as publisher:
             await publisher.publish({"no2": 1})
-            old = "1970-01-01T00:00:05Z"
+            old = "1980-01-01T00:00:05Z"
             await publisher.publish({"station": "a", "no2": 1e308, "lat": 99, "lon": 0, "time": old, "owner": "Ana"})
-        assert (await frame_with(bystander, "new"))["new"] == [["a", None, None, 5, 3600, 1e308, None, None, []]]
+        assert (await frame_with(bystander, "new"))["new"] == [
+            ["a", None, None, 315532805, 3600, 1e308, None, None, []]
+        ]
 
 
 @pytest.mark.full
