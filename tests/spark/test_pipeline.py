@@ -149,12 +149,12 @@ class Killed(BaseException):
 def test_a_kill_at_every_commit_changes_nothing(lake, monkeypatch):
     rng, commit, survived = random.Random(1), Table._commit, set()
 
-    def dying(table, state, action):
+    def dying(table, state, action, **details):
         """Die once before and once after each commit."""
         if (table.name, table.version) not in survived:
             survived.add((table.name, table.version))
             raise Killed
-        commit(table, state, action)
+        commit(table, state, action, **details)
         raise Killed
 
     def reading():
