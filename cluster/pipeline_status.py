@@ -35,7 +35,7 @@ class TableStatus(msgspec.Struct, kw_only=True):
     aggregates_lag_s: float = 0.0
     """How long ago the oldest commit was made that the aggregates do not include yet. 0 if they are up to date."""
     task: Literal["", "erasing", "rebuilding", "aggregating"] = ""
-    """Unfinished work on old rows. The table loads no new ones while it is erasing or rebuilding."""
+    """The maintenance task in progress, if any. No new rows are loaded during an erasure or a rebuild."""
     error: str = ""
     """Why the last round failed for this table, or "" if it succeeded."""
 

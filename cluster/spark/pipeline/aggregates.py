@@ -52,7 +52,7 @@ def update(
     state = _planned(scanner, draft)
     if state.batch > source.state.batch:  # another process is ahead of this one
         return
-    # Subscribers have each row of a published table of format 1 once and whole, so its new columns wait for a rebuild.
+    # A published table of format 1 gains columns only at a rebuild, so that its rows equal what subscribers received.
     is_published = settings.publish and target.state.definition.get("source") == source.state.generation
     if AGGREGATE.keys() - target.columns.keys() and not is_published:
         target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))

@@ -46,7 +46,7 @@ MAPS = {"numbers": "double", "integers": "double", "flags": "boolean", "strings"
 """The type of a new column, by the first of these maps that has its attribute, so that "n/a" does not make it text."""
 NUMERALS, DERIVED = "numerals", HIDDEN
 
-# Java and RE2 read these patterns alike.
+# These regular expressions must mean the same in Spark (Java) and in PyArrow (RE2).
 _SPACE = r"[ \t-\r]*"
 _EXACT = "|".join(
     rf"{str(2**53)[:at]}[0-{int(one) - 1}]\d{{{15 - at}}}" for at, one in enumerate(str(2**53)) if int(one)
@@ -133,7 +133,7 @@ def with_declared(columns: Columns, table: TableSettings) -> Columns:
 
 
 def clashing(columns: Columns, table: TableSettings, sources: Sources) -> list[str]:
-    """Return the settings that declare another type than that of the attribute's first column."""
+    """Return the `columns` settings whose type differs from the type of the attribute's oldest column."""
     firsts = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).held.items()}
     return [f"columns.{name}" for name, kind in declared(table).items() if firsts.get(name, kind) != kind]
 

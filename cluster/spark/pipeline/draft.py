@@ -70,7 +70,7 @@ class Draft:
             new["increase"] += np.nan_to_num(step) * is_oldest
         has_other_values = differ(new, old, ("readings", "min", "max", "sum"))
         is_changed = has_other_values | differ(new, old, self.table.columns.keys() & _ORDERED)
-        # A window that only gains columns keeps its version, or an upgrade would publish the whole history again.
+        # A row with a new version is published again, so rows whose new columns an upgrade fills keep their version.
         is_upgraded = is_changed & ~has_other_values & np.isnan(old["first"])
         new[VERSION] = np.where(is_upgraded, old[VERSION], self.table.version + 1)
         self._note(union(gone, new[is_upgraded]))
@@ -103,7 +103,7 @@ class Draft:
         return files.to_correct(self.files, np.unique(windows[START]).tolist())
 
     def _neighbours(self, windows: Windows, gone: Windows, side: int) -> Windows:
-        """Return the next (1) or previous (-1) stored window of each window's series, however far away it is."""
+        """Return each window's stored successor (`side` 1) or predecessor (-1) with the same key and quantity."""
         names, places = self.series.names(windows)
         hashes, starts = _hashes(names)[places], side * windows[START]
         found, best = np.empty_like(windows), np.full(len(windows), END_US)

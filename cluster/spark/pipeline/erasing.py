@@ -49,7 +49,8 @@ def aggregates_of(tables: Callable[[str], Table], name: str) -> list[Table]:
     found = []
     for one in (tables(aggregate_name(name, period)) for period in PERIODS):
         with contextlib.suppress(ForeignTableError):
-            found += [one] * (one.refresh() and "key" not in one.state.definition)
+            if one.refresh() and "key" not in one.state.definition:
+                found.append(one)
     return found
 
 

@@ -28,7 +28,7 @@ class Grid(NamedTuple):
     timezone: str
     stamps: str = "start"
     former: Sequence[tuple[int, str, str]] = ()
-    """The end, time zone and stamps of earlier grids, in order. A window starts at each end, however short."""
+    """Earlier settings as (end time, timezone, stamps), oldest first. A new window starts at each end time."""
 
     def moments(self, times: Integers) -> Integers:
         """Return what decides each reading's window: with `stamps: end`, the microsecond before its time."""

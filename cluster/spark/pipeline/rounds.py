@@ -81,7 +81,7 @@ class Pipeline:
         return [self._run_table(name, table) for name, table in self._settings.tables.items()]
 
     def rebuild(self, name: str, *, discard_history: bool = False) -> None:
-        """Make the following rounds rebuild a table, as `request_rebuild` does."""
+        """Request a rebuild of a table. The next calls of `run_round` carry it out."""
         request_rebuild(log_on(self.log.disk), self._settings, name, discard_history=discard_history)
 
     def _run_table(self, name: str, given: TableSettings) -> TableStatus:

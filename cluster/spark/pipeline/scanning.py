@@ -57,7 +57,7 @@ class Scanner:
                 yield windows[windows[START] < border], border
 
     def _slice(self, spans: Integers, after: float, upto: float) -> tuple[pa.Table | None, int]:
-        """Return the earliest rows, about SLICE_CELLS values at most, and the moment at which they end."""
+        """Read the earliest rows in `spans`, up to about SLICE_CELLS values. Return them and their exclusive end."""
         parts, names, cells_max = [], set(), SLICE_CELLS
         for rows in self._read(spans, after, upto):
             parts.append(rows)

@@ -35,7 +35,7 @@ class Gap(msgspec.Struct, frozen=True):
 
 
 class Erasure(msgspec.Struct, frozen=True):
-    """A device whose readings up to a time of acceptance no table may have."""
+    """A request to delete from all tables the readings of a device that the broker accepted up to `until_us`."""
 
     device: str
     keys: tuple[str, ...]
@@ -54,7 +54,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
 
 
 class State(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a table. A derived table, which has rejected rows or aggregates, uses few of the fields."""
+    """The pipeline's progress and counters for a table. Tables of rejected rows or aggregates use only some fields."""
 
     format: int = FORMAT
     generation: str
@@ -72,7 +72,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     not_readings: int = 0
     """These three are as in `TableStatus`."""
     rescued_hashes: list[int] = []
-    """The CRC-32 of the latest attributes that `rescued_attributes` has counted."""
+    """CRC-32 hashes of recently rescued attribute names, so that `rescued_attributes` counts each name once."""
     corrected: dict[str, list[int]] = {}
     """For an attribute, the batches at which a derived column has alternately begun and ceased to replace it."""
     sources: dict[str, str] = {}

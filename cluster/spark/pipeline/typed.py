@@ -174,7 +174,7 @@ class Converter:
         return rows.selectExpr(*(f"{values[name]} AS {identifier(name)}" for name in layout.columns if name in values))
 
     def rejected_rows(self, rows: DataFrame, batch: int) -> DataFrame:
-        """Return rejected rows with their attributes as a JSON object, and the names that a side topic implies."""
+        """Return rejected rows with their attributes as JSON, including a device name that only the topic has."""
         maps = [f"map_filter({one}, (name, one) -> {_IS_VISIBLE})" for one in MAPS]
         maps.append("map_from_arrays(nulls, transform(nulls, name -> string(NULL)))")
         maps.append(
