@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from actors.listener.socket_passing import PassedSocket
@@ -35,6 +36,8 @@ class SocketOwner(Protocol):
 
     read_buffer: memoryview
     """The receive buffer that all sockets share."""
+    tick_if_overdue: Callable[[], None]
+    """Keeps the heartbeats going during callbacks that dispatch no event, as when a whole fleet disconnects."""
 
     def connected(self, client: ClientSocket) -> None:
         """Register a new connection."""
@@ -151,6 +154,9 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         if self._linger is None:
             self._owner.received(self, bytes(self._owner.read_buffer[:nbytes]))
+
+    def eof_received(self) -> None:
+        self._owner.tick_if_overdue()
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._linger is not None:

@@ -79,6 +79,7 @@ class Clients:
         """The lobbies are filled only while all client sockets together are fewer."""
         self.waiting_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of `client_limits.waiting_clients`. Set it before binding a port."""
+        self.tick_if_overdue: Callable[[], None] = lambda: None
         self._handshakes: Handshakes | None = None
         """The TLS handshakes of the client port and the main MQTT port, which share a certificate."""
         self._all_handshakes: list[Handshakes] = []
@@ -350,6 +351,7 @@ class Clients:
             self._is_reporting_closed = True
             self._loop.call_soon(self._report_closed)
         self._closed.append(client)
+        self.tick_if_overdue()
 
     def _report_closed(self) -> None:
         for _ in range(min(batch_size(len(self._closed), CLOSED_A_TURN), len(self._closed))):

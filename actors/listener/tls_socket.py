@@ -71,6 +71,9 @@ class TlsSocket(asyncio.BufferedProtocol):
         elif not self._is_shaking:
             self._step()
 
+    def eof_received(self) -> None:
+        self._client.eof_received()
+
     def connection_lost(self, exc: Exception | None) -> None:
         if self._is_open:
             self._client.connection_lost(exc)

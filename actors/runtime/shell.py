@@ -191,6 +191,7 @@ class Shell:
         self._handover = handover or Handover()
         self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms, handover=self._handover)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
+        self.clients.tick_if_overdue = self._tick_if_overdue
         self._drain_due = False
         self._drain_began_ns = 0
         self._ticked_ns = self._handled_ns = self._input_ns = perf_counter_ns()
@@ -332,16 +333,19 @@ class Shell:
         self.input_ended(began_ns)
 
     def _dispatch_of_client(self, event: Event) -> None:
-        """Pass a client socket's event to the state machine, followed by a timer tick if one is overdue.
-
-        uvloop runs no timers for seconds while thousands of sockets are readable. Without ticks there are no
-        heartbeats, and the coordinator would declare this process dead. That holds for every slice of the event loop.
-        """
         if type(event) is ClientReads and not self._drain_due:  # a whole batch, so no more input will follow
             self.handle(event, perf_counter_ns())
             self._drain()
         else:
             self.dispatch(event)
+        self._tick_if_overdue()
+
+    def _tick_if_overdue(self) -> None:
+        """Tick every slice of the event loop, if socket callbacks have starved the timers.
+
+        uvloop runs no timers for seconds while thousands of sockets are readable or closing. Without ticks there are no
+        heartbeats, and the coordinator would declare this process dead.
+        """
         if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS:
             for inbox in list(self._handover.inboxes.values()):
                 inbox.tick()

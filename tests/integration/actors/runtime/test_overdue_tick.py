@@ -3,6 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from actors.listener.client_socket import ClientSocket
 from actors.runtime.handover import Handover
 from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
@@ -10,7 +12,15 @@ from actors.runtime.transport import Identity
 from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Drained, Tick
 
 
-def test_reads_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch):
+@pytest.mark.parametrize(
+    ("callback", "expected"),
+    [
+        (lambda client: client.buffer_updated(1), [ClientBytes, ClientBytes, Tick, Drained, ClientBytes]),
+        (lambda client: client.eof_received(), [Tick, Drained]),
+        (lambda client: client.connection_lost(None), [Tick, Drained]),
+    ],
+)
+def test_callbacks_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch, callback, expected):
     clock, events, beside = SimpleNamespace(now_ns=0), [], []
     monkeypatch.setattr("actors.runtime.shell.perf_counter_ns", lambda: clock.now_ns)
     monkeypatch.setattr("actors.runtime.shell.TICK_S", 600)
@@ -26,12 +36,12 @@ def test_reads_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch)
         shell, neighbour = await started(CONNECTION_POINT, events, handover), await started(MATCHER, beside, handover)
         for _ in range(3):
             clock.now_ns += TICK_OVERDUE_NS * 2 // 3
-            shell.clients.received(ClientSocket(shell.clients), b"reading")
+            callback(ClientSocket(shell.clients))
         await shell.stop()
         await neighbour.stop()
 
     asyncio.run(scenario())
-    assert events == [ClientBytes, ClientBytes, Tick, Drained, ClientBytes]
+    assert events == expected
     assert beside == [Tick, Drained]
 
 
