@@ -20,7 +20,7 @@ from tests.support.output.rows import DAY_US, append, make_row
 
 pytestmark = pytest.mark.slow
 
-DEVICES, PERIOD_S, WEEK_S = 7, 700, 7 * 86_400
+DEVICES, PERIOD_S, WEEK_S = 21, 700, 7 * 86_400
 START_S = datetime(2026, 3, 25, 10, tzinfo=UTC).timestamp()
 """In Madrid, the fifth day has 23 hours."""
 TABLE = TableSettings(every=("15m", "1h", "1d"), timezone="Europe/Madrid")
