@@ -178,6 +178,8 @@ class FleetLoad:
     async def _send_to_all(self) -> None:
         for device in self._devices:
             while self._sender.unacknowledged >= WINDOW:
+                if self._sender.transport.is_closing():
+                    raise SystemExit("bench.fleet: the broker has dropped the sender's connection")
                 await asyncio.sleep(TURN_S)
             self._sender.publish_to(device, 0)
 
