@@ -63,6 +63,14 @@ def resident_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
+def process_core_wait_ms(pid: int) -> int:
+    """Return the longest total time that a thread of a local process has waited for a core, or 0 if unknown."""
+    try:
+        return max(waited_for_core_ns(one / "schedstat") for one in Path(f"/proc/{pid}/task").iterdir()) // 1_000_000
+    except (OSError, ValueError):
+        return 0
+
+
 def waited_for_core_ns(path: Path = SCHEDSTAT) -> int:
     """Return the total time that this thread has been runnable but waiting for a core, or 0 if unknown."""
     try:

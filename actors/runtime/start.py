@@ -28,6 +28,7 @@ from actors.runtime.following import CoordinatorFollower
 from actors.runtime.handover import Handover
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
+from actors.runtime.node import process_core_wait_ms
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
@@ -146,6 +147,7 @@ async def start_coordinator(
     shell.persists_to_disk = config is not None and config.store.url is None
     if config is not None:
         machine.health.host_faults = lambda: storage_faults(config.directory)
+    machine.watcher.core_wait_ms = lambda join: process_core_wait_ms(join.pid) if join.host == host else 0
     clocked = Clocked(machine, measures)
     address = host, await shell.listen(host, port, None if config is None else config.lanes)
     try:

@@ -170,7 +170,7 @@ class Coordinator:
         if cold and shared.view is not None:
             sharing.regroup()
         self._splitting = Splitting(shared, config, operations, scaling) if sharing.placement == "auto" else None
-        self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
+        self.watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
         self._rebalancing = Rebalancing(shared, config, operations, scaling)
         self.drains = Drains(shared, config, operations, scaling)
@@ -222,7 +222,7 @@ class Coordinator:
 
     def needs_ticks(self) -> bool:
         """Return whether a late Tick could delay a change of the cluster, or the detection of a silent slice."""
-        return not self.calm or self._shared.holds_publishers or self._watcher.is_timeout_near()
+        return not self.calm or self._shared.holds_publishers or self.watcher.is_timeout_near()
 
     @property
     def machines(self) -> Machines:
@@ -283,17 +283,17 @@ class Coordinator:
                 shared.machines.heard(shared.records[peer].node)
                 self._received(peer, message)
             case LaneUp(peer) | LaneDown(peer) if peer in shared.records:
-                self._watcher.lane(peer, up=isinstance(event, LaneUp))
+                self.watcher.lane(peer, up=isinstance(event, LaneUp))
             case SpawnFailed(peer, incarnation, reason) if self._is(peer, incarnation):
-                self._watcher.not_started(peer, reason)
+                self.watcher.not_started(peer, reason)
             case Loads(peer, incarnation, waits_for) if self._is(peer, incarnation):
-                self._watcher.loads(peer, waits_for)
+                self.watcher.loads(peer, waits_for)
             case Died(peer, incarnation, reason) if self._is(peer, incarnation):
-                self._watcher.died(peer, reason)
+                self.watcher.died(peer, reason)
             case Nodes(nodes):
                 shared.machines.report(nodes, {record.node for record in shared.records.values()})
             case Tick(now_ms):
-                self._watcher.tick(now_ms)
+                self.watcher.tick(now_ms)
                 if shared.state is not State.STOPPING:
                     self._roster.move_starts()
                 self._repairs.advance()

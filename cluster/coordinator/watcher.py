@@ -2,9 +2,13 @@
 
 A slice is lost while it is unreachable, and dead once its supervisor reports so or it is silent for `role_lost_ms`.
 All slices of a machine that is silent for `machine_lost_ms` are dead at once (`nodes.py`).
+
+Time in which a slice waits for a core does not count as silence, because replacing it would add to the overload.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from cluster.coordinator.arrivals import Arrivals
 from cluster.coordinator.leavers import Leavers
@@ -15,13 +19,15 @@ from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.roster import send_witnesses
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.messages import Peer
+from cluster.messages import Join, Peer
 
 STALL_MS = 250
 """The gap between clock ticks above which the coordinator assumes that it was stalled itself.
 
 Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall does not count as missed heartbeats.
 """
+LATE_MS = 600
+"""The silence from which a slice's wait for a core is measured. An idle slice sends a heartbeat every 520 ms."""
 
 
 class SliceWatcher:
@@ -44,6 +50,10 @@ class SliceWatcher:
         self._steps = steps
         self._recoveries = recoveries
         self._arrivals = arrivals
+        self.core_wait_ms: Callable[[Join], int] = lambda _: 0
+        """Returns the total time that a slice's process has waited for a core, or 0 if that is unknown."""
+        self._core_waits_ms: dict[Join, int] = {}
+        """That time at the last tick, for each slice that was late then."""
 
     def tick(self, now_ms: int) -> None:
         """Advance the clock, and handle expired timeouts."""
@@ -61,6 +71,7 @@ class SliceWatcher:
                 record.heard_ms = min(record.heard_ms + stalled_ms, now_ms)
         shared.machines.tick(now_ms, stalled_ms if stalled_ms > STALL_MS or not shared.now_ms else 0)
         shared.now_ms = now_ms
+        self._discount_core_waits()
         if shared.transition is not None:
             shared.transition.now_ms = now_ms
         if shared.state is State.RESUMING:
@@ -77,6 +88,14 @@ class SliceWatcher:
             self._steps.abort(f"{names}: did not start within {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
         self._steps.start_deferred()
+
+    def _discount_core_waits(self) -> None:
+        late_ms, before, self._core_waits_ms = self._shared.now_ms - LATE_MS, self._core_waits_ms, {}
+        for record in self._shared.records.values():
+            if record.join is not None and record.heard_ms <= late_ms:
+                total_ms = self._core_waits_ms[record.join] = self.core_wait_ms(record.join)
+                waited_ms = max(total_ms - before.get(record.join, total_ms), 0)
+                record.heard_ms = min(record.heard_ms + waited_ms, late_ms)
 
     def is_timeout_near(self) -> bool:
         """Return whether a slice will count as dead within half a second, unless it sends a heartbeat."""

@@ -393,3 +393,14 @@ def test_a_role_lets_go_of_those_who_have_gone_and_says_when_it_can_go_itself() 
     gone = member(MATCHER, 0)
     assert role.handle(Received(COORDINATOR_PEER, Gone(gone))) == [Disconnect(gone)]
     assert role.handle(Flushed()) == [Send(COORDINATOR_PEER, Left())]
+
+
+@pytest.mark.parametrize(("waiting_share", "dead_after_ms"), [(0, 1550), (0.8, 5150)])
+def test_waiting_for_a_core_is_not_silence(waiting_share, dead_after_ms):
+    machine, now_ms = serving(), 1000
+    machine.watcher.core_wait_ms = lambda _: 90_000 + round(waiting_share * now_ms)
+    while not any(isinstance(one, Kill) for one in machine.handle(Tick(now_ms))):
+        now_ms += 50
+        for peer in SLOTS[1:]:
+            machine.handle(Received(peer, Heartbeat({})))
+    assert now_ms - 1000 == dead_after_ms
