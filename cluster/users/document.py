@@ -116,6 +116,8 @@ class Role(Settings, frozen=True, omit_defaults=True):
     such as `7d`.
     interest: What the users' sources learn about subscriptions: `none` (they are always wanted), `wanted` (whether any
     subscription wants them), or `filter` (also a merged filter of what is wanted, which edges and links need).
+    acknowledge: true lets the users acknowledge the alarms that they receive, and mute their own. A role with `define`
+    may always do so.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -126,6 +128,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     carry: bool = False
     past: Annotated[str, msgspec.Meta(pattern=r"^(none|all|[0-9]{1,9}[smhdw])$")] = "none"
     interest: Literal["none", "wanted", "filter"] = "wanted"
+    acknowledge: bool = False
 
     @property
     def user_attributes(self) -> list[str]:

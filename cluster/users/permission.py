@@ -67,6 +67,7 @@ class Permission:
         receives: `all`, `none` or the text of the user's receive filter.
         publishes: `all`, `none` or the text of the user's publish filter.
         defines: Which conditions the user may define: `none`, `own` or `all`.
+        acknowledges: Whether the user may acknowledge and mute alarms.
         carries: Whether the user may publish the attribute `origin.cluster` and raw MQTT payloads.
         past: How far back the user may read stored publications: `none`, `all` or a duration.
         interest: What the user's sources learn about subscriptions: `none`, `wanted` or `filter`.
@@ -82,6 +83,7 @@ class Permission:
         *("_given", "_markers", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
+        *("_template", "acknowledges"),
     )
 
     def __init__(
@@ -112,6 +114,8 @@ class Permission:
         self.past = given.past
         self.interest, self.publish_form, self.set_values = given.interest, publish, values
         self.defines = given.define
+        self.acknowledges = given.acknowledge or given.define != NONE
+        self._template = given.receive
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
         self.results = ResultGrants(self._receive, self.receives)
@@ -124,6 +128,10 @@ class Permission:
     def receive_form(self) -> NormalForm:
         """The user's receive filter as an OR of ANDs. It is empty if the user receives nothing."""
         return self._receive
+
+    def common_form(self) -> NormalForm:
+        """Return the role's receive filter with unfilled placeholders, which matches what all its users receive."""
+        return _of_user(self._template, USER, CLIENT, unfilled(self._template))[1]
 
     def filter_limits(self, limits: FilterLimits) -> FilterLimits:
         if self.limits.conjunctions is not None and self.limits.conjunctions < limits.conjunctions:
