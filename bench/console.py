@@ -121,9 +121,9 @@ async def load_pages(url: str, key: str, loads: int) -> tuple[dict[str, list[flo
     requests = {}
     async with chromium() as browser:
         async with opened(browser, f"{url}cluster#{key}") as page:
-            links = page.get_by_role("navigation", name="Screens").get_by_role("link")
+            links = page.get_by_role("navigation", name="Screens").get_by_role("link", include_hidden=True)
             await links.first.wait_for()
-            screens = await links.evaluate_all("links => links.map((one) => one.hash)")
+            screens = await links.evaluate_all("links => [...new Set(links.map((one) => one.hash))]")
         for screen in [*screens, "#/devices?device=fridge-7", "#/devices?search=fridge-12"] * loads:
             async with opened(browser, "about:blank") as page:
                 await page.add_init_script(f"sessionStorage.setItem('kittiwake-console', {key!r}); {_TIMING}")

@@ -2,6 +2,9 @@
 
 A session's credentials are checked again whenever the users change, so a user who is disabled or loses the secret is
 locked out at the next request. Sessions are kept in memory, and end with the process.
+
+One login opens a session on each page. The two have separate tokens, because the map's token is a cookie, which reaches
+every port of the host, and therefore must not permit the console's changes.
 """
 
 from __future__ import annotations
@@ -10,8 +13,10 @@ import math
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
+
+from aiohttp import web
 
 from actors.web.users import KnownUsers
 from cluster.errors import KittiwakeError, RefusedError
@@ -40,6 +45,8 @@ class Session:
     version: int
     """The version of the users against which the credentials were last checked."""
     checked_s: float
+    partner: Session | None = None
+    """The session that the same login has opened on the other page."""
 
     @property
     def user(self) -> str:
@@ -49,21 +56,39 @@ class Session:
 class Sessions:
     """Issues and validates session tokens. `authorise` raises AccessDenied for a login that may not have a session."""
 
-    def __init__(self, users: KnownUsers, authorise: Callable[[LoggedIn], None]) -> None:
+    def __init__(
+        self, users: KnownUsers, authorise: Callable[[LoggedIn], None], client: str, listener: str = ""
+    ) -> None:
+        self._client_id, self._listener = f"/{client}", listener
         self._users = users
         self._authorise = authorise
         self._sessions: dict[str, Session] = {}  # oldest first
 
-    async def log_in(self, request: LoginRequest) -> str:
+    async def log_in(self, user: str, password: str, address: str) -> str:
         """Return the token of a new session. Raises AccessDenied, or RefusedError if the caller should try again."""
+        request = LoginRequest(user, password, self._client_id, address, listener=self._listener)
         gate = await self._users.gate()
         version, login = gate.version, await self._check(gate, request)
         ends_s = min(time.time() + LOGIN_S, math.inf if login.ends_ms is None else login.ends_ms / 1000)
         own = [token for token, one in self._sessions.items() if one.user == login.permission.user]
         if len(own) >= SESSIONS_PER_USER or len(self._sessions) >= SESSIONS_MAX:
-            self.log_out(next(iter(own or self._sessions)))
+            self.discard(next(iter(own or self._sessions)))
         token = secrets.token_urlsafe(32)
         self._sessions[token] = Session(request, login, ends_s, version, time.monotonic())
+        return token
+
+    async def join(self, other: Sessions, other_token: str) -> str:
+        """Extend a new login on the other page to this one. Return its token, or "" if this page refuses the user."""
+        first, gate = other._sessions[other_token], await self._users.gate()
+        # A user whose `listeners` exclude this page must not be counted as a failed login.
+        here = replace(first.login, listener=self._listener)
+        if isinstance(gate.current(here, time.time_ns() // 1_000_000), LoginRefused):
+            return ""
+        try:
+            token = await self.log_in(first.request.user, first.request.password, first.request.address)
+        except (AccessDenied, RefusedError):
+            return ""  # the page shows its own login form, which gives the reason
+        first.partner, self._sessions[token].partner = self._sessions[token], first
         return token
 
     async def find(self, token: str, users_age_s: float = 0.0) -> Session | None:
@@ -73,7 +98,7 @@ class Sessions:
         """
         gate, session = await self._users.gate(users_age_s), self._sessions.get(token)
         if session is None or time.time() >= session.ends_s:
-            self.log_out(token)
+            self.discard(token)
             return None
         version = gate.version
         has_ended = isinstance(gate.current(session.login, time.time_ns() // 1_000_000), LoginRefused)
@@ -81,12 +106,17 @@ class Sessions:
             try:
                 session.login = await self._check(gate, session.request)
             except AccessDenied:
-                self.log_out(token)
+                self.discard(token)
                 return None
             session.version, session.checked_s = version, time.monotonic()
         return session
 
     def log_out(self, token: str) -> None:
+        """End a login on both pages."""
+        if (session := self._sessions.pop(token, None)) and session.partner:
+            session.partner.ends_s = 0
+
+    def discard(self, token: str) -> None:
         self._sessions.pop(token, None)
 
     async def _check(self, gate: Gate, request: LoginRequest) -> LoggedIn:
@@ -99,3 +129,6 @@ class Sessions:
             raise AccessDenied(outcome.reason)
         self._authorise(outcome)
         return outcome
+
+
+CONSOLE_SESSIONS = web.AppKey("console_sessions", Sessions)

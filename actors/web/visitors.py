@@ -5,7 +5,8 @@ therefore decides what the user sees, and no data structure holds the readings o
 share the view of `web.user`.
 
     GET /login      {"mode": "none" | "optional" | "required", "user": NAME | null, "view": ID}
-    POST /login     {"user": ..., "password": ...} sets the session cookie
+    POST /login     {"user": ..., "password": ...} sets the session cookie; with "console": true, it also returns
+                    the `token` of a console session
     DELETE /login   ends the session
 
 `view` changes with the user and its permission, and the page then reloads. The session is a cookie and not a header, as
@@ -33,7 +34,7 @@ from actors.web.api.logins import USERS_AGE_S
 from actors.web.city import MapView, about_response
 from actors.web.guard import visitor_address
 from actors.web.history import history_of
-from actors.web.sessions import AccessDenied, Session, Sessions
+from actors.web.sessions import CONSOLE_SESSIONS, AccessDenied, Session, Sessions
 from actors.web.site import Site
 from actors.web.users import MAP_CLIENT, KnownUsers, Visitor
 from cluster.client import Client
@@ -41,7 +42,7 @@ from cluster.client.credentials import PASSWORD_BYTES_MAX
 from cluster.errors import RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.messages import HTTP_LISTENER
-from cluster.users.gate import WRONG, LoggedIn, LoginRequest
+from cluster.users.gate import WRONG, LoggedIn
 from cluster.wire.mqtt_state import GuestLogin
 
 LIVE_MAP = web.AppKey("live_map", asyncio.Task[None])
@@ -59,6 +60,7 @@ ABSENT_S = 3600.0
 class _Credentials(msgspec.Struct, forbid_unknown_fields=True):
     user: Annotated[str, Meta(max_length=256)]
     password: Annotated[str, Meta(min_length=1, max_length=PASSWORD_BYTES_MAX)]
+    console: bool = False
 
 
 @dataclass(slots=True)
@@ -73,7 +75,7 @@ class _UserView:
 
 def install(app: web.Application, site: Site) -> None:
     """Add the routes of the map and of its login. Raises ConfigError."""
-    visitors = _Visitors(site)
+    visitors = app[VISITORS] = _Visitors(site)
 
     async def index(request: web.Request) -> web.Response:
         return site.files.page(request, "index.html")
@@ -100,7 +102,7 @@ class _Visitors:
         self._settings = site.config.web
         self._about = About(self._settings)
         self._users = KnownUsers(site.config)
-        self._sessions = Sessions(self._users, _refuse_anonymous)
+        self._sessions = Sessions(self._users, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
         self._views: dict[tuple[str, GuestLogin | None], _UserView] = {}
         self._tasks = asyncio.TaskGroup()
         self.public = MapView(site, self._about, Visitor(self._users, self._settings.user))
@@ -138,15 +140,18 @@ class _Visitors:
             raise _refusal(web.HTTPBadRequest, str(error).replace("$.", ""), "malformed") from error
         address = visitor_address(request, self._settings)
         try:
-            token = await self._sessions.log_in(
-                LoginRequest(given.user.strip(), given.password, f"/{MAP_CLIENT}", address, listener=HTTP_LISTENER)
-            )
+            token = await self._sessions.log_in(given.user.strip(), given.password, address)
         except AccessDenied as error:
             raise _refusal(web.HTTPForbidden, str(error), "wrong" if str(error) == WRONG else "login") from error
         except RefusedError as error:
             raise _refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
-        self._sessions.log_out(request.cookies.get(_cookie_name(request), ""))
-        return self._set_cookie(request, _json({}), token)
+        answer = {"token": await request.app[CONSOLE_SESSIONS].join(self._sessions, token)} if given.console else {}
+        return self._set_cookie(request, _json(answer), token)
+
+    async def join(self, request: web.Request, response: web.Response, console_token: str) -> None:
+        """Extend a new login on the console to the map, by setting the cookie in its response."""
+        if self._settings.login != "none":
+            self._set_cookie(request, response, await self._sessions.join(request.app[CONSOLE_SESSIONS], console_token))
 
     async def log_out(self, request: web.Request) -> web.Response:
         self._sessions.log_out(request.cookies.get(_cookie_name(request), ""))
@@ -165,6 +170,7 @@ class _Visitors:
             raise _refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
 
     def _set_cookie(self, request: web.Request, response: web.Response, token: str) -> web.Response:
+        self._sessions.discard(request.cookies.get(_cookie_name(request), ""))
         # Without `Path`, the cookie applies to the folder under which a proxy serves the page.
         parts = [f"{_cookie_name(request)}={token}", "HttpOnly", "SameSite=Strict"]
         if request.secure or request.headers.get("Origin", "").startswith("https:"):
@@ -260,6 +266,9 @@ class _Visitors:
                     if await history.exists():
                         await history.update()
             await asyncio.sleep(ABSENT_S)
+
+
+VISITORS = web.AppKey("visitors", _Visitors)
 
 
 async def _turn_away(request: web.Request, reason: str) -> web.StreamResponse:

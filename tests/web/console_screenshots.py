@@ -96,7 +96,7 @@ async def busy_cluster(folder):
 async def screens(page):
     """Open one screen after the other; yield the name of each when it is complete."""
     main, tabs = page.get_by_role("main"), page.get_by_role("navigation")
-    await tabs.get_by_text("Cluster").click()
+    await tabs.get_by_text("More").click()
     await expect(main).to_contain_text("Matchers 1 → 2 done")
     await expect(main).to_contain_text("dropped at a full queue")
     await asyncio.sleep(3)  # the new matcher has rates after two reports
@@ -163,7 +163,7 @@ async def main(folder):
                 elif name in ("cluster", "why"):
                     await save(page, MANUAL / f"console-{name}")
             if folder is not None:
-                await page.get_by_role("navigation").get_by_text("Cluster").click()
+                await page.get_by_role("navigation").get_by_text("More").click()
                 members = (await broker.admin.status())["members"]
                 os.kill(next(one["pid"] for one in members if one["layer"] == "matcher"), signal.SIGKILL)
                 await asyncio.sleep(1.5)

@@ -266,6 +266,7 @@ async def test_an_operator_tunes_saves_acknowledges_and_removes_in_the_browser(t
         await check_screen(page)
         await page.get_by_role("button", name="Save").click()
         await expect(page.get_by_text("The condition warm is saved and running.")).to_be_visible()
+        await page.get_by_role("link", name="Active").click()
 
         await fleet.boss.publish_many([truck("acme-1", 11), truck(HOSTILE, 11), truck("acme-2", 9)])
         await page.get_by_role("button", name=f"Acknowledge warm {HOSTILE}").click()
@@ -273,6 +274,7 @@ async def test_an_operator_tunes_saves_acknowledges_and_removes_in_the_browser(t
         await expect(page.get_by_role("listitem").filter(has_text=HOSTILE)).to_contain_text("by the console key")
         await check_screen(page)
 
+        await page.get_by_role("link", name="Conditions").click()
         await page.get_by_role("link", name="quiet", exact=True).click()
         await expect(page.get_by_label("Silent for")).to_have_value("1h")
         await expect(page.get_by_role("button", name="Copy YAML")).to_be_visible()
@@ -288,12 +290,13 @@ async def test_an_operator_tunes_saves_acknowledges_and_removes_in_the_browser(t
         changed = "temp is number then when mean(temp, 1h) > 20 per truck"
         await page.get_by_role("textbox", name="Rule").fill(changed)
         await page.get_by_role("button", name="Save").click()
-        await expect(page.get_by_text("No alarm is active.")).to_be_visible()
-        await expect(page.get_by_text(changed)).to_be_visible()
+        await expect(page.get_by_role("listitem").get_by_text(changed)).to_be_visible()
 
         await page.get_by_role("link", name="warm", exact=True).click()
         await expect(page.get_by_role("textbox", name="Rule")).to_have_value(changed)
         await page.get_by_role("button", name="Remove", exact=True).click()
         await page.get_by_role("button", name="Remove for good").click()
         await expect(page.get_by_text("The condition warm is removed.")).to_be_visible()
+        await page.get_by_role("link", name="Active").click()
+        await expect(page.get_by_text("No alarm is active.")).to_be_visible()
         assert [one["name"] for one in await fleet.broker.admin.conditions()] == ["quiet"]

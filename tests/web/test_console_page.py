@@ -32,7 +32,7 @@ async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, br
         console.write_output()
         await console.cluster.admin.scale(matchers=2)
         await console.cluster.admin._report_load("sinks", 0.93)
-        await press(page, "link", "Cluster")
+        await press(page, "link", "More")
         await expect(page.get_by_role("row", name="sinks")).to_contain_text("93")
         await expect(main).to_contain_text("Matchers 1 → 2")
         await expect(page.get_by_role("row", name="dropped from a full queue").get_by_role("cell").last).to_have_text(
@@ -119,6 +119,8 @@ async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_p
 async def test_an_unread_payload_is_shown_as_text_with_its_setting(tmp_path, browser):
     async with console_of(tmp_path) as console, opened(browser, f"{console.url}/cluster#{console.key}") as page:
         main = page.get_by_role("main")
+        await press(page, "link", "More")
+        await expect(page.get_by_role("link", name="Payloads")).to_be_visible()
         await press(page, "link", "Payloads")
         await expect(main).to_contain_text("None.")
         device = await Device().connect(await console.cluster.listen_mqtt(), "plc-7")
@@ -143,12 +145,14 @@ async def test_no_keystroke_or_click_is_lost_on_the_alarms_screen(tmp_path, brow
         main, both_clicked = page.get_by_role("main"), asyncio.Event()
         await fleet.boss.define("warm", rule(8))
         await page.get_by_role("navigation").get_by_role("link", name="Alarms").click()
+        await page.get_by_role("link", name="Conditions").click()
         await page.get_by_role("link", name="warm", exact=True).click()
         await page.get_by_label("Threshold").select_text()
         await page.keyboard.type("-18.5")
         await expect(page.locator("dd.rule-text")).to_have_text(rule(-18.5))
         await page.keyboard.press("Enter")
         await expect(main).to_contain_text("The condition warm is saved")
+        await page.get_by_role("link", name="Active").click()
 
         async def hold(route):
             await both_clicked.wait()
@@ -178,7 +182,7 @@ async def test_workers_are_shown_with_their_slices(tmp_path, browser, monkeypatc
         monkeypatch.setattr(type(console.cluster.admin), "status", lambda _: asyncio.sleep(0, status))
         monkeypatch.setattr("actors.web.console.watch.SAMPLE_S", 0.05)
         async with opened(browser, f"{console.url}/cluster#{console.key}") as page:
-            await press(page, "link", "Cluster")
+            await press(page, "link", "More")
             await expect(page.get_by_text("in worker 1")).to_have_count(4)
             await expect(page.get_by_role("row", name="80")).to_have_count(2)
             await check_screen(page)

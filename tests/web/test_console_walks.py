@@ -42,6 +42,7 @@ async def tune_an_alarm(page, name, outcomes):
 async def save(page, name):
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_role("main")).to_contain_text(f"The condition {name} is saved")
+    await go_to(page, "Alarms")
 
 
 def alarms_at(hook):

@@ -19,7 +19,7 @@ from actors.web.site import Site
 from actors.web.users import KnownUsers, Visitor
 from cluster.client import Client
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
-from cluster.users.gate import WRONG, Gate, LoggedIn, LoginRequest
+from cluster.users.gate import WRONG, Gate, LoggedIn
 from cluster.users.names import INTERNAL_USER
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
@@ -100,7 +100,7 @@ class Access:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._users = KnownUsers(site.config)
-        self._sessions = Sessions(self._users, self._authorise)
+        self.sessions = Sessions(self._users, self._authorise, "console")
 
     async def gate(self) -> Gate:
         return await self._users.gate()
@@ -109,7 +109,7 @@ class Access:
         """Return who holds a token or the key. Raises AccessDenied."""
         key, session = read_key(self._site.config), None
         is_key = key is not None and token.isascii() and hmac.compare_digest(token, key)
-        if not is_key and (session := await self._sessions.find(token)) is None:
+        if not is_key and (session := await self.sessions.find(token)) is None:
             raise AccessDenied("the key is wrong or of an earlier start, or the login has ended")
         return Caller(self._site, self._users, session, session is not None or not (await self.gate()).is_open)
 
@@ -118,12 +118,9 @@ class Access:
         if (await self.gate()).is_open:
             raise AccessDenied("this cluster has no users; the console opens with its key")
         try:
-            return await self._sessions.log_in(LoginRequest(user, password, "/console", address))
+            return await self.sessions.log_in(user, password, address)
         except RefusedError as error:
             raise AccessDenied(str(error)) from error
-
-    def log_out(self, token: str) -> None:
-        self._sessions.log_out(token)
 
     def _authorise(self, login: LoggedIn) -> None:
         if login.is_anonymous:

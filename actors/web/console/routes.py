@@ -35,11 +35,13 @@ from actors.web.console.requests import Body, Name, Route, body_of, require_oper
 from actors.web.console.sinks import SinksScreen
 from actors.web.console.watch import ClusterWatch
 from actors.web.guard import visitor_address
-from actors.web.sessions import AccessDenied
+from actors.web.sessions import CONSOLE_SESSIONS, AccessDenied
 from actors.web.site import Site
+from actors.web.visitors import VISITORS
 from cluster.errors import FilterError, KittiwakeError, NotPermittedError, RejectedError
 from cluster.messages.documents import Document
 from cluster.messages.ids import SUBSCRIPTION_MASK
+from cluster.readings.limits import load_limits
 from cluster.users.names import prefix_of
 
 Offset = Annotated[int, Meta(ge=0, le=1 << 53)]
@@ -89,21 +91,32 @@ class _Why(Body):
 def install(app: web.Application, site: Site) -> None:
     """Add the console's routes, if the cluster's data directory is on this machine."""
     if site.local:
-        console = _Console(site)
+        access = Access(site)
+        console, app[CONSOLE_SESSIONS] = _Console(site, access), access.sessions
         app.cleanup_ctx.append(console.running)
         app.router.add_get("/cluster", console.page)
         app.router.add_post("/cluster/{name}", console.answer)
+        # The page logs in at the top level, because a cookie applies only to the folder of the request that sets it.
+        app.router.add_post("/{name:cluster-login}", console.answer)
+        app.router.add_get("/{name:console/?|cluster/}", _redirect)
+
+
+async def _redirect(request: web.Request) -> web.Response:
+    """Lead to the console by a relative address, which also works under a proxy's path."""
+    raise web.HTTPFound("../cluster" if request.path.endswith("/") else "cluster")
 
 
 class _Console:
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, access: Access) -> None:
         self._site = site
         self._config = site.config
-        self._access = Access(site)
+        self._access = access
+        self._default_quantities = sorted({one.quantity for one in load_limits(None).limits})
         watch = self._watch = ClusterWatch(site)
         self._listeners = asyncio.Semaphore(LISTENERS_MAX)
         self._pending: Counter[str] = Counter()
-        self._devices, self._alarms = DevicesScreen(site, watch), AlarmsScreen(site, watch)
+        self._devices = DevicesScreen(site, watch)
+        self._alarms = AlarmsScreen(site, watch, self._devices)
         self._routes = {
             "about": Route(self._about, for_all=True),
             "overview": Route(lambda *_: watch.cluster()),
@@ -137,12 +150,16 @@ class _Console:
     async def answer(self, request: web.Request) -> web.StreamResponse:
         name, caller = request.match_info["name"], None
         try:
-            if name == "login":
+            if name in ("login", "cluster-login"):
                 credentials, address = await body_of(request, _Login), visitor_address(request, self._config.web)
-                return _json({"token": await self._access.log_in(credentials.user, credentials.password, address)})
+                token = await self._access.log_in(credentials.user, credentials.password, address)
+                response = _json({"token": token})
+                if request.path == "/cluster-login":
+                    await request.app[VISITORS].join(request, response, token)
+                return response
             caller = await self._access.admit(_token(request))
             if name == "logout":
-                self._access.log_out(_token(request))
+                self._access.sessions.log_out(_token(request))
                 return _json({})
             if name == "listen":
                 return await self._listen(request, caller)
@@ -178,11 +195,14 @@ class _Console:
     async def _about(self, caller: Caller, _: Body) -> Document:
         """Return the static settings that the console page needs.
 
-        `option` is the --config option that selects this cluster on the command line.
+        `option` is the --config option that selects this cluster on the command line. A map that nobody has set up
+        shows air quality, so a customer gets a link to it only if its devices send an attribute in `map_needs`.
         """
         config = self._config
         is_alone = not caller.is_operator or len(await asyncio.to_thread(running)) < 2
+        has_map = caller.is_operator or config.web.quantities or config.web.limits
         return {
+            "map_needs": [] if has_map else self._default_quantities,
             "name": config.name,
             "user": caller.session and caller.name,
             "view": caller.view_id,

@@ -1,4 +1,5 @@
 // The login form, as a dialog over the public map or as a page of its own. A successful login reloads the page.
+import { storeToken } from "../account.js";
 import { html, render } from "../vendor/lit-html.js";
 import { loadWords, say } from "./words.js";
 
@@ -30,7 +31,7 @@ function showForm(container, cancel) {
   async function submit(event) {
     event.preventDefault();
     if (busy) return;
-    const body = JSON.stringify(Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))));
+    const body = JSON.stringify({ ...Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))), console: true });
     [failure, busy] = ["", true];
     draw();
     failure = await logIn(body);
@@ -65,9 +66,11 @@ function showForm(container, cancel) {
 async function logIn(body) {
   try {
     const response = await fetch("login", { method: "POST", body, headers: { "Content-Type": "application/json" } });
-    const { error, code } = await response.json();
+    const { error, code, token } = await response.json();
     if (!response.ok) return code === "wrong" ? say("login.wrong") : say("login.failed", { reason: error });
-    return (await (await fetch("login")).json()).user === null ? say("login.no-cookie") : "";
+    if ((await (await fetch("login")).json()).user === null) return say("login.no-cookie");
+    storeToken(token);
+    return "";
   } catch {
     return say("unavailable");
   }

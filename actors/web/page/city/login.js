@@ -1,4 +1,5 @@
 // The visitor's session (actors/web/visitors.py). The page reloads when it changes, so no earlier data stays on screen.
+import { logOut, storedToken } from "../account.js";
 import { html } from "../vendor/lit-html.js";
 import { fetchPatiently } from "./fetching.js";
 import { say } from "./words.js";
@@ -14,15 +15,11 @@ export async function checkSession() {
   if (now.view !== session.view || now.mode !== session.mode) location.reload();
 }
 
-async function logOut() {
-  await fetch("login", { method: "DELETE" }).catch(() => null);
-  await checkSession();
-}
-
 /** Return the header's controls for logging in or out. */
 export function account() {
   if (session.user !== null) {
-    return html`<bdi class="user cut">${session.user}</bdi><button @click=${logOut}>${say("login.out")}</button>`;
+    return html`${storedToken() ? html`<a href="cluster">${say("console")}</a>` : ""}
+      <bdi class="user cut">${session.user}</bdi><button @click=${() => logOut().then(checkSession)}>${say("login.out")}</button>`;
   }
   const open = () => import("./login-form.js").then(({ loginDialog }) => loginDialog());
   return session.mode === "none" ? "" : html`<button @click=${open}>${say("login.in")}</button>`;

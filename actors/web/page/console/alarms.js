@@ -1,133 +1,114 @@
-// The Alarms screen: the active alarms with their acknowledgements, and the conditions that raise them.
+// The Alarms screen: the active and the past alarms, the mutes, and the conditions that raise the alarms.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
+import { acknowledgeManyButton, activeRows, alarmView } from "./alarm-rows.js";
 import * as editor from "./condition.js";
-import { ago, clock, count, failureView, plural, typed } from "./parts.js";
-import { Change, Query, session } from "./session.js";
+import { muteButton, muteView } from "./mutes.js";
+import { capital, count, failureView, plural, severityView, typed } from "./parts.js";
+import { Query, session } from "./session.js";
 
 const alarms = new Query("alarms");
+const past = new Query("alarm-history");
 const conditions = new Query("conditions");
-/** @type {Map<string, Change>} one for each activation, so that a slow one does not swallow the next click */
-const acknowledging = new Map();
 
+const LISTS = [
+  { name: "active", heading: "Which alarms are active?", query: alarms, draw: activeView },
+  { name: "past", heading: "Which alarms have ended?", query: past, draw: pastView },
+  { name: "mutes", heading: "What is muted?", query: alarms, draw: mutesView },
+  { name: "conditions", heading: "What raises alarms?", query: conditions, draw: conditionsView },
+];
+
+const mayDefine = () => session.about?.defines !== "none";
+const lists = () => LISTS.filter(({ query }) => query !== conditions || mayDefine());
+const openList = () => lists().find(({ name }) => name === chosen("show")) ?? LISTS[0];
 const isEditing = () => Boolean(chosen("condition") || chosen("new"));
 
-export const question = () => (isEditing() ? "When should an alarm be raised?" : "Which alarms are active?");
+export const question = () => (isEditing() ? "When should an alarm be raised?" : openList().heading);
 
-/** Drop the outcomes that the list has shown, because they would be out of date on the next visit. */
-export function leave() {
-  if (isEditing()) return;
-  editor.dropOutcome();
-  for (const [activation, { busy }] of acknowledging) if (!busy) acknowledging.delete(activation);
-}
-
-/** @param {unknown[]} activation */
-function acknowledge(activation) {
-  const change = acknowledging.get(String(activation)) ?? new Change("alarm-acknowledge");
-  acknowledging.set(String(activation), change);
-  change.send({ activation });
-}
-
-/** @param {Change} change */
-const refusalView = ({ failure, answered }) =>
-  failure ? html`<p class="failure" role="alert">An alarm of <bdi>${answered.activation[0]}</bdi> was not acknowledged: ${failure.error}</p>` : nothing;
+/** Drop the outcome that the list has shown, because it would be out of date on the next visit. */
+export const leave = () => void (isEditing() || editor.dropOutcome());
 
 export function refresh() {
-  if (session.about.defines !== "none" || isEditing()) {
-    conditions.load().then(() => isEditing() && conditions.data && editor.refresh(conditions.data));
-  }
-  if (isEditing()) return;
+  if (isEditing()) return void conditions.load().then(() => isEditing() && conditions.data && editor.refresh(conditions.data));
   editor.close();
-  alarms.load({ search: chosen("search") });
+  const [{ query }, search] = [openList(), chosen("search")];
+  if (query === past) past.load({ search, device: chosen("device") || undefined, before_s: Number(chosen("before")) || undefined });
+  else query.load(query === alarms ? { search } : {});
 }
 
 export function view() {
   if (isEditing()) return html`${failureView(conditions)}${editor.view()}`;
-  return html`${editor.outcomeView()}${activeView()}${conditionsView()}`;
+  const { name: open, query, draw } = openList();
+  return html`
+    <div class="toolbar">
+      <div class="tabs">
+        ${lists().map(({ name }) => html`<a href=${link("alarms", { show: name })} aria-current=${name === open ? "page" : nothing}>${capital(name)}</a>`)}
+      </div>
+      ${mayDefine() ? html`<a class="action primary ${query === conditions ? "" : "not-on-phone"}" href=${link("alarms", { new: "1" })}>New condition</a>` : nothing}
+    </div>
+    ${editor.outcomeView()}
+    <section class="card stack" aria-label=${capital(open)} aria-busy=${!query.data && !query.failure}>
+      ${failureView(query)} ${query.data?.note ? html`<p class="answer warn">${query.data.note}</p>` : nothing}
+      ${query.data ? draw(query.data) : nothing}
+    </section>`;
 }
 
-function activeView() {
-  const { active, unacknowledged, found, note, alarms: listed = [] } = alarms.data ?? {};
+const searchView = () => html`<input type="search" maxlength="200" aria-label="Find an alarm" placeholder="Find an alarm"
+  .value=${chosen("search")} @input=${(/** @type {Event} */ event) => choose({ search: typed(event), before: "" })}>`;
+
+/** @param {any} answer */
+function activeView({ active, unacknowledged, found, note, alarms: listed }) {
   const verdict = active ? `${plural(active, "active alarm")}, ${count(unacknowledged)} not acknowledged.` : "No alarm is active.";
-  return html`<section class="card stack" aria-labelledby="active" aria-busy=${!alarms.data && !alarms.failure}>
-    <div class="controls">
-      <h2 id="active">Active alarms</h2>
-      <label ?hidden=${!active && !chosen("search")}>Find an alarm
-        <input type="search" maxlength="200" .value=${chosen("search")}
-          @input=${(/** @type {Event} */ event) => choose({ search: typed(event) })}>
-      </label>
+  return html`
+    <div class="toolbar">
+      <p class="verdict ${unacknowledged ? "bad" : active ? "warn" : "good"}" role="status">${active || !note ? verdict : ""}</p>
+      ${active || chosen("search") ? [searchView(), acknowledgeManyButton(alarms)] : nothing}
     </div>
-    ${failureView(alarms)}${[...acknowledging.values()].map(refusalView)}
-    ${alarms.data && (active || !note)
-      ? html`<p class="answer ${unacknowledged ? "bad" : active ? "warn" : "good"}" role="status">${verdict}</p>`
-      : nothing}
-    ${note ? html`<p class="answer warn">${note}</p>` : nothing}
-    <ul class="rows alarm-rows">${steady(listed).map(alarmView)}</ul>
+    ${activeRows(alarms)}
     ${found > listed.length ? html`<p class="muted">These are ${listed.length} of ${count(found)}. Search for the others.</p>` : nothing}
-    ${active && !found ? html`<p class="muted">No active alarm matches the search.</p>` : nothing}
-  </section>`;
+    ${active && !found ? html`<p class="muted">No active alarm matches the search.</p>` : nothing}`;
 }
 
-/** @type {string[]} the activations, as they were last drawn */
-let order = [];
-
-/** Keep the rows in place under the pointer or the focus, or a click could acknowledge another alarm. @param {any[]} listed */
-function steady(listed) {
-  const places = document.querySelector(".alarm-rows:is(:hover, :focus-within)") ? order : [];
-  const place = (/** @type {any} */ one) => places.indexOf(String(one.activation)) + 1 || places.length + 1;
-  const sorted = [...listed].sort((one, other) => place(one) - place(other));
-  order = sorted.map((one) => String(one.activation));
-  return sorted;
-}
-
-/** @param {any} alarm */
-function alarmView({ activation, condition, key, device, silent, since_s, values, acknowledged }) {
-  const value = (/** @type {[string, number]} */ [name, number]) => html`<span><bdi>${name}</bdi> <bdi>${number}</bdi></span>`;
-  let state = html`<span class="badge bad">not acknowledged</span>`;
-  if (acknowledged) state = html`<p class="muted">Acknowledged by <bdi>${acknowledged.by}</bdi>, ${clock(acknowledged.at_s)}</p>`;
-  else if (session.about.defines !== "none") {
-    state = html`<button aria-disabled=${acknowledging.get(String(activation))?.busy ?? false} @click=${() => acknowledge(activation)}>
-      Acknowledge<span class="spoken"> ${condition} ${key}</span>
-    </button>`;
-  }
-  return html`<li class=${acknowledged ? "" : "new"}>
-    <div>
-      <p><b><bdi>${condition}</bdi></b> ${key ? html`<a href=${link("devices", { search: device })}><bdi>${key}</bdi></a>` : nothing}</p>
-      <p class="origin">${silent ? "Silent since" : "Since"} ${clock(since_s)}, ${ago(since_s)}</p>
-      <p class="attributes">${values.map(value)}</p>
+/** @param {{alarms: any[], more: boolean}} answer */
+function pastView({ alarms: listed, more }) {
+  return html`
+    <div class="toolbar">
+      <p class="verdict">${listed.length ? "Past alarms" : "No past alarm was found"} <bdi>${past.answered.device ? `for ${past.answered.device}` : ""}</bdi></p>
+      ${searchView()}
+      <button ?hidden=${!chosen("before")} @click=${() => choose({ before: "" })}>Newest</button>
+      <button ?hidden=${!more} @click=${() => choose({ before: String(listed.at(-1).ended_s) })}>Older</button>
     </div>
-    ${state}
-  </li>`;
+    <ul class="rows alarm-rows past">${listed.map((one) => alarmView(one, false))}</ul>`;
 }
 
-function conditionsView() {
-  const listed = conditions.data?.conditions;
-  if (session.about.defines === "none") {
-    return html`<p class="muted">Your role may not define conditions or acknowledge alarms.</p>`;
-  }
-  return html`<section class="card stack" aria-labelledby="conditions" aria-busy=${!listed && !conditions.failure}>
-    <div class="controls">
-      <h2 id="conditions">Conditions</h2>
-      <a class="action primary" href=${link("alarms", { new: "1" })}>New condition</a>
-    </div>
-    ${failureView(conditions)}
-    ${listed?.length === 0 ? html`<p class="muted">A condition is a rule that raises alarms. There is none yet.</p>` : nothing}
-    <ul class="rows">${listed?.map(conditionView)}</ul>
-  </section>`;
+/** @param {any} answer */
+function mutesView({ mutes }) {
+  if (mutes.length) return html`<ul class="rows">${mutes.map(muteView)}</ul>`;
+  return html`<p>Nothing is muted. The button <i>Mute</i> is beside an alarm or a condition, and on a device's page.</p>`;
+}
+
+/** @param {any} answer */
+function conditionsView({ conditions: listed }) {
+  if (listed.length) return html`<ul class="rows">${listed.map(conditionView)}</ul>`;
+  return html`<p>A condition is a rule that raises alarms. There is none yet.</p>`;
 }
 
 /** @param {any} condition */
-function conditionView({ name, text, of, kind, user, state, reason }) {
-  return html`<li>
-    <p>
-      <a href=${link("alarms", { condition: name })}><b><bdi>${name}</bdi></b></a>
-      <span class="badge ${state === "running" ? "good" : state === "starting" ? "warn" : "bad"}">${state}</span>
-      ${kind === "configured" ? html`<span class="badge">configuration file</span>` : nothing}
-      ${user ? html`<span class="muted">by <bdi>${user}</bdi></span>` : nothing}
-      ${of.length ? html`<span class="muted">on the results of <bdi>${of.join(", ")}</bdi></span>` : nothing}
-    </p>
-    <code>${text}</code>
-    ${reason ? html`<p class="bad">${reason}</p>` : nothing}
+function conditionView({ name, text, of, kind, user, state, reason, severity, skipped, skipped_reason, may_mute }) {
+  return html`<li class="with-button">
+    <div>
+      <p>
+        ${severityView(severity)} <a href=${link("alarms", { condition: name })}><b><bdi>${name}</bdi></b></a>
+        <span class="badge ${state === "running" ? "good" : state === "starting" ? "warn" : "bad"}">${state}</span>
+        ${kind === "configured" ? html`<span class="badge">configuration file</span>` : nothing}
+        ${user ? html`<span class="muted">by <bdi>${user}</bdi></span>` : nothing}
+        ${of.length ? html`<span class="muted">on the results of <bdi>${of.join(", ")}</bdi></span>` : nothing}
+      </p>
+      <code>${text}</code>
+      ${reason ? html`<p class="bad">${reason}</p>` : nothing}
+      ${skipped ? html`<p class="warn">Skipped ${plural(skipped, "reading")}: ${skipped_reason}</p>` : nothing}
+    </div>
+    ${may_mute === false ? nothing : muteButton(name, { "All alarms of this condition": { condition: name } })}
   </li>`;
 }

@@ -2,15 +2,14 @@
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { chosen, link, screenName } from "./address.js";
-import { failureView, typed } from "./parts.js";
-import { EMPTY, formOf, textOf } from "./rule-form.js";
+import { failureView, severityView, typed } from "./parts.js";
+import { EMPTY, formOf, hintOf, textOf } from "./rule-form.js";
 import { Change, Query, session } from "./session.js";
 import { timelineView } from "./timeline.js";
 
 /** A trial reads the whole period, so it starts only after the form has been unchanged for this long. */
 const SETTLED_MS = 700;
-/** A field of type `number` reports an unfinished "-" as empty, and the next redraw would erase it. */
-const NUMBER = String.raw` *-?\d+(\.\d+)?([eE][\-+]?\d+)? *`;
+const SEVERITIES = { info: "info", warning: "warning", critical: "critical" };
 const KINDS = { ">": "a value is too high", "<": "a value is too low", silent: "a device is silent", text: "a rule that I write applies" };
 const PERIODS = { 3600: "hour", 86400: "day", 604800: "week", 2592000: "30 days" };
 
@@ -24,6 +23,7 @@ const newDraft = (address, stored, form) => ({
   copied: "",
   check: new Query("condition-check"),
   trial: new Query("condition-trial"),
+  progress: new Query("condition-trial-progress"),
   saving: new Change("condition-save"),
   removing: new Change("condition-remove"),
 });
@@ -31,19 +31,25 @@ const newDraft = (address, stored, form) => ({
 
 /** @type {Draft | null} */
 let draft = null;
+const attributes = new Query("device-attributes");
 let timer = 0;
 let outcome = "";
 
 const openAddress = () => `${screenName()}/${chosen("new")}/${chosen("condition")}`;
 
+/** @param {any} condition @returns {typeof EMPTY} */
+const fieldsOf = ({ name, text, of, severity }) => ({ ...formOf(text, of), name, severity: severity || EMPTY.severity });
+
 /** Open the form that the address names, unless it is open. @param {any} listed the answer to `conditions` */
 export function refresh({ conditions, prefix, per }) {
   const address = openAddress();
   const stored = conditions.find((/** @type {any} */ one) => one.name === chosen("condition"));
+  if (draft?.trial.busy) draft.progress.load();
   if (draft?.address === address && (draft.stored || !stored)) return;
-  const form = stored ? { ...formOf(stored.text, stored.of), name: stored.name } : { ...EMPTY, name: prefix, per };
+  const form = stored ? fieldsOf(stored) : { ...EMPTY, name: prefix, per };
   draft = newDraft(address, stored, form);
   outcome = "";
+  attributes.load();
   if (stored) evaluate(draft);
   session.redraw();
 }
@@ -58,9 +64,10 @@ export const dropOutcome = () => void (outcome = "");
 export const outcomeView = () => (outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing);
 
 /** @param {Draft} own */
-function request({ form }) {
+function request({ form, stored }) {
   const of = form.kind === "text" ? form.of.split(/[\s,]+/).filter(Boolean) : [];
-  return { name: form.name.trim(), text: textOf(form), of };
+  const staysUnset = stored && !stored.severity && form.severity === EMPTY.severity;
+  return { name: form.name.trim(), text: textOf(form), of, severity: staysUnset ? undefined : form.severity };
 }
 
 /** Validate the rule, and run it on the past. @param {Draft} own */
@@ -68,7 +75,8 @@ async function evaluate(own) {
   const asked = request(own);
   if (!asked.text) return;
   own.check.load({ ...asked, name: asked.name || "NAME" });
-  const tried = { ...asked, name: "trial", period_s: Number(own.period) };
+  const tried = { name: "trial", text: asked.text, of: asked.of, period_s: Number(own.period) };
+  own.progress.data = null;
   if (own.trial.busy || own.trial.failure || JSON.stringify(tried) !== JSON.stringify(own.trial.answered)) own.trial.load(tried);
   session.redraw();
 }
@@ -86,15 +94,15 @@ function edit(own, name, value) {
 /** @param {Change} change @param {any} body @param {string} done */
 async function submit(change, body, done) {
   const address = openAddress();
-  if (!(await change.send(body))) return session.redraw();
+  if (!(await change.send(body)) || change.data.changed) return session.redraw();
   outcome = `The condition ${body.name} is ${done}.`;
-  if (address === openAddress()) location.hash = link("alarms"); // else the user has moved on meanwhile
+  if (address === openAddress()) location.hash = link("alarms", { show: "conditions" }); // else the user has moved on meanwhile
 }
 
 export function view() {
   const own = draft;
   if (own?.address !== openAddress()) return html`<p class="muted" aria-busy="true">Loading the condition.</p>`;
-  const back = html`<p><a href=${link("alarms")}>All alarms and conditions</a></p>`;
+  const back = html`<p><a href=${link("alarms", { show: "conditions" })}>All conditions</a></p>`;
   if (chosen("condition") && !own.stored) return html`${back}<p class="failure">You have no condition of this name.</p>`;
   return html`${back}<div class="columns narrow-first">${formView(own)}${trialView(own)}</div>`;
 }
@@ -105,20 +113,29 @@ function formView(own) {
   const text = textOf(form);
   const changed = (/** @type {keyof typeof EMPTY} */ name) => (/** @type {Event} */ event) => edit(own, name, typed(event));
   /** @param {keyof typeof EMPTY} name @param {string} label @param {string} example @param {boolean} required */
-  const field = (name, label, example, required = true) => html`<label>${label}
-    <input .value=${form[name]} placeholder=${example} ?required=${required} ?readonly=${name === "name" && Boolean(stored)}
-      pattern=${name === "threshold" ? NUMBER : nothing} title=${name === "threshold" ? "A number, such as -18 or 7.5" : nothing}
-      spellcheck="false" autocapitalize="none" @input=${changed(name)}>
-  </label>`;
+  const field = (name, label, example, required = true) => html`<div>
+    <label>${label}
+      <input .value=${form[name]} placeholder=${example} ?required=${required} ?readonly=${name === "name" && Boolean(stored)}
+        list=${name === "attribute" || name === "per" ? "attributes" : nothing} aria-invalid=${Boolean(hintOf(form, name))}
+        aria-describedby="hint-${name}" spellcheck="false" autocapitalize="none" @input=${changed(name)}>
+    </label>
+    <p class="muted bad" id="hint-${name}">${hintOf(form, name)}</p>
+  </div>`;
   function save(/** @type {Event} */ event) {
     event.preventDefault();
-    if (stored?.kind !== "configured") submit(saving, { ...request(own), replace: Boolean(stored) }, "saved and running");
+    const invalid = document.querySelector("[aria-invalid=true]");
+    if (invalid instanceof HTMLElement) return invalid.focus();
+    if (stored?.kind !== "configured") submit(saving, { ...request(own), replace: Boolean(stored), revision: stored?.revision }, "saved and running");
   }
   const measured = html`${field("attribute", "Attribute", "temp")}${field("threshold", "Threshold", "8")}
     ${field("lasting", "For at least (optional)", "10m", false)}`;
   return html`<form class="card stack" aria-labelledby="form" @submit=${save}>
     <h2 id="form">${stored ? html`Condition <bdi>${stored.name}</bdi>` : "New condition"}</h2>
-    ${field("name", "Name", "warm")}
+    <datalist id="attributes">${attributes.data?.names.map((/** @type {string} */ name) => html`<option value=${name}></option>`)}</datalist>
+    <div class="pairs">
+      ${field("name", "Name", "warm")}
+      <label>Severity <select @change=${changed("severity")}>${options(SEVERITIES, form.severity)}</select></label>
+    </div>
     <label>Raise an alarm when <select @change=${changed("kind")}>${options(KINDS, form.kind)}</select></label>
     ${form.kind === "text"
       ? html`<label>Rule
@@ -134,12 +151,42 @@ function formView(own) {
           <dl><dt>Rule</dt><dd class="rule-text">${text ? html`<code>${text}</code>` : "Fill in the fields above."}</dd></dl>`}
     ${failureView(saving.failure || !text ? saving : check)}
     ${text ? check.data?.hints.map((/** @type {string} */ hint) => html`<p class="answer warn">${hint}</p>`) : nothing}
+    ${text && check.data ? recipientsView(check.data) : nothing} ${saving.data?.changed ? conflictView(own, saving.data.changed) : nothing}
     ${stored?.kind === "configured"
       ? html`<p class="answer">This condition is from the configuration file. To change it, copy the YAML into that file,
           and run <code>kittiwake reload</code>.</p>`
       : buttonsView(own)}
     ${text && check.data ? yamlView(own, check.data.yaml) : nothing}
   </form>`;
+}
+
+/** Show which sinks will get the alarm. Only operators learn their names. @param {{sinks: any[], has_sink: boolean}} check */
+function recipientsView({ sinks, has_sink }) {
+  const remedy = session.about.operator ? "Add a sink for it to the configuration file." : "The broker's operator can add one.";
+  if (!has_sink) return html`<p class="answer warn">No sink will get this alarm. ${remedy}</p>`;
+  if (!sinks.length) return html`<p class="muted">A sink forwards the alarms of this condition.</p>`;
+  return html`<dl><dt>Sent to</dt>${sinks.map(({ name, kind, state, certain }) => html`<dd>
+    <b><bdi>${name}</bdi></b> (${kind})${certain ? "" : ", if the alarm matches its filter"}
+    ${state === "running" ? nothing : html`<span class="badge warn">${state}</span>`}
+  </dd>`)}</dl>`;
+}
+
+/** Show what somebody else has saved since the form was opened. @param {Draft} own @param {any} present */
+function conflictView(own, present) {
+  const [before, now] = [fieldsOf(own.stored), fieldsOf(present)];
+  const edits = Object.entries(own.form).filter(([name, value]) => value !== before[/** @type {keyof typeof EMPTY} */ (name)]);
+  const canMerge = before.kind !== "text" && before.kind === now.kind && before.kind === own.form.kind;
+  function proceed() {
+    draft = newDraft(own.address, present, { ...now, ...Object.fromEntries(canMerge ? edits : []) });
+    evaluate(draft);
+  }
+  const versionView = (/** @type {any} */ { severity, text, of }) =>
+    html`<dd>${severityView(severity)} <code>${text}</code> ${of.length ? `on the results of ${of.join(", ")}` : ""}</dd>`;
+  return html`<div class="failure stack" role="alert">
+    <p><b>Not saved.</b> The condition has changed since you opened it.</p>
+    <dl><dt>Before</dt>${versionView(own.stored)}<dt>Now</dt>${versionView(present)}</dl>
+    <button type="button" @click=${proceed}>${canMerge ? "Apply my edits to" : "Start again from"} the new version</button>
+  </div>`;
 }
 
 /** @param {Record<string, string>} labels @param {string} selected */
@@ -155,7 +202,7 @@ function buttonsView(own) {
     session.redraw();
   }
   return html`
-    ${stored ? html`<p class="muted">Changing or removing a condition ends its active alarms.</p>` : nothing}
+    ${stored ? html`<p class="muted">After a change, an alarm stays active if its cause still holds. Removing the condition ends its alarms.</p>` : nothing}
     ${isOthers
       ? html`<p class="answer warn">This condition belongs to <bdi>${stored.user}</bdi>. If you change it, it becomes yours,
           and runs on all readings that you may receive.</p>`
@@ -208,6 +255,7 @@ function trialView(own) {
       <label>Try it on the last <select @change=${choosePeriod}>${options(PERIODS, own.period)}</select></label>
       <button ?hidden=${!text} @click=${again}>${trial.busy ? "Running" : "Run again"}</button>
     </div>
+    <progress aria-label="Progress of the trial" ?hidden=${!trial.busy} value=${own.progress.data?.share ?? 0}></progress>
     <div class="stack" aria-busy=${Boolean(text) && (trial.busy || trial.answered?.text !== text)}>${result}</div>
   </section>`;
 }

@@ -1,8 +1,8 @@
-// The Health screen: the verdict, and a card for each part through which the data pass.
+// The Health screen: the verdict, and a card for each part that is in use.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { link } from "./address.js";
-import { ago, capital, commandView, count, failureView, period, plural } from "./parts.js";
+import { ago, capital, commandView, count, failureView, period, plural, severityView } from "./parts.js";
 import { Query, session } from "./session.js";
 import { isFailing, stateView } from "./sinks.js";
 
@@ -25,8 +25,8 @@ export function view() {
       ${card(html`<a href=${link("devices")}>Devices</a>`, known(devices) ?? devicesView(devices, publications_per_s))}
       ${card(html`<a href=${link("alarms")}>Active alarms</a>`, known(alarms) ?? alarmsView(alarms))}
       ${operator && sinks ? card(html`<a href=${link("sinks")}>Sinks</a>`, sinksView(sinks)) : nothing}
-      ${operator || devices.gateways?.length ? card("Gateways", known(devices) ?? gatewaysView(devices.gateways)) : nothing}
-      ${operator && links ? [card("Links", linksView(links)), card("Pipeline", pipelineView(pipeline))] : nothing}
+      ${devices.gateways?.length ? card("Gateways", gatewaysView(devices.gateways)) : nothing}
+      ${links?.length ? card("Links", linksView(links)) : nothing} ${pipeline ? card("Pipeline", pipelineView(pipeline)) : nothing}
     </div>
     ${operator ? commandView("In a terminal", "status") : nothing}`;
 }
@@ -42,7 +42,7 @@ function verdictView(findings) {
   return html`<ul class="answer ${findings[0].level}">
     <li><b>${findings[0].level === "bad" ? "No." : "This needs attention."}</b></li>
     ${findings.map(({ text, see }) =>
-      html`<li>${text} ${see ? html`<a href="#/${see}">${LINK_TEXTS[see] ?? "See who"}</a>` : nothing}</li>`)}
+      html`<li>${text} ${see ? html`<a href="#/${see === "alarms" ? "alarms?show=conditions" : see}">${LINK_TEXTS[see] ?? "See who"}</a>` : nothing}</li>`)}
   </ul>`;
 }
 
@@ -64,7 +64,7 @@ const badge = (level, text) => html`<span class="badge ${level}">${text}</span>`
 /** @typedef {{name: unknown, state: unknown, detail?: string, fine: boolean}} Row */
 
 /** List the first few rows, beginning with those that need attention. @param {Row[]} rows @param {string} none */
-function rowsView(rows, none) {
+function rowsView(rows, none = "") {
   const sorted = rows.toSorted((one, other) => Number(one.fine) - Number(other.fine));
   const rest = sorted.slice(ROWS_SHOWN);
   const row = (/** @type {Row} */ { name, state, detail }) => html`<li><p><bdi>${name}</bdi> ${state}</p>${note(detail)}</li>`;
@@ -87,19 +87,19 @@ function alarmsView({ active, unacknowledged, newest, note: remark }) {
   const state = unacknowledged
     ? html`<span class="bad">${count(unacknowledged)} not acknowledged</span>`
     : active ? "All are acknowledged." : remark ? "" : "No alarm is active.";
-  const rows = newest.map(({ condition, key, since_s, acknowledged }) => ({
-    name: key ? `${condition}: ${key}` : condition,
+  const rows = newest.map(({ condition, key, severity, since_s, acknowledged }) => ({
+    name: html`${severityView(severity)} ${key ? `${condition}: ${key}` : condition}`,
     state: acknowledged ? badge("", "acknowledged") : badge("bad", `for ${period(Date.now() / 1000 - since_s)}`),
     fine: acknowledged,
   }));
-  return html`${figure(active, state)} ${rowsView(rows, "")} ${note(remark)}`;
+  return html`${figure(active, state)} ${rowsView(rows)} ${note(remark)}`;
 }
 
 /** @param {any[]} sinks */
 function sinksView(sinks) {
   const rows = sinks.map((sink) => {
     const fine = !isFailing(sink);
-    const detail = [sink.queued && `${count(sink.queued)} queued.`, !fine && sink.error && capital(sink.error)];
+    const detail = [sink.queued && `${count(sink.queued)} queued.`, !fine && sink.error && capital(sink.error), sink.warning && capital(sink.warning)];
     return { name: sink.name, state: stateView(sink), detail: detail.filter(Boolean).join(" "), fine };
   });
   return rowsView(rows, "No sink is configured.");
@@ -113,7 +113,7 @@ function gatewaysView(gateways) {
     detail: connected || !since_s ? "" : `Last seen ${ago(since_s)}.`,
     fine: connected !== false,
   }));
-  return rowsView(rows, "No gateway has reported.");
+  return rowsView(rows);
 }
 
 /** @param {any[]} links the fields of `Flow`, and `healthy` */
@@ -124,12 +124,11 @@ function linksView(links) {
     detail: capital([cut_s && error, ...problems].filter(Boolean).join("; ")),
     fine: healthy && !cut_s,
   }));
-  return rowsView(rows, "No link runs on this machine.");
+  return rowsView(rows);
 }
 
-/** @param {{state: string, error: string, tables: any[]} | null} pipeline */
+/** @param {{state: string, error: string, tables: any[]}} pipeline */
 function pipelineView(pipeline) {
-  if (!pipeline) return note("No pipeline is configured.");
   const { state, error, tables } = pipeline;
   const level = state === "running" ? "good" : state === "starting" ? "warn" : "bad";
   const rows = tables.map(({ name, rows, lag_s, error }) => ({
@@ -138,5 +137,5 @@ function pipelineView(pipeline) {
     detail: error || `${plural(rows, "row")}.`,
     fine: !error,
   }));
-  return rowsView([{ name: "Process", state: badge(level, state), detail: capital(error), fine: false }, ...rows], "");
+  return rowsView([{ name: "Process", state: badge(level, state), detail: capital(error), fine: false }, ...rows]);
 }

@@ -19,7 +19,7 @@ export function loginView(proceed) {
   const { error, users } = session.denied;
 
   async function logIn(/** @type {SubmitEvent} */ event) {
-    const answer = await ask("login", fieldsOf(event));
+    const answer = await ask("../cluster-login", fieldsOf(event));
     if (answer.token) setToken(answer.token);
     else session.denied = { users, error: answer.error };
     proceed();

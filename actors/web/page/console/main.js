@@ -1,5 +1,6 @@
 // The console's entry point: authentication, navigation, and the timer that refreshes the open screen.
 
+import { logOut } from "../account.js";
 import { html, nothing, render } from "../vendor/lit-html.js";
 import { link, readAddress, screenName } from "./address.js";
 import * as alarms from "./alarms.js";
@@ -25,7 +26,9 @@ import * as why from "./why.js";
  */
 
 /** @type {Record<string, ConsoleScreen>} */
-const SCREENS = { health, cluster, devices, alarms, sinks, clients, payloads, size, try: trying, why };
+const SCREENS = { health, devices, alarms, sinks, cluster, clients, payloads, size, try: trying, why };
+/** The screens for daily work. The others are grouped under the tab "More". */
+const IN_FRONT = ["health", "devices", "alarms", "sinks"];
 /** The screens of restricted users. The server refuses them the data of the others. */
 const FOR_ALL = ["health", "devices", "alarms"];
 /** @type {ConsoleScreen} */
@@ -37,6 +40,7 @@ const FORBIDDEN = {
 const REFRESH_MS = 1000;
 
 const status = new Query("status");
+const attributes = new Query("device-attributes");
 let name = "health";
 let paused = false;
 let hasShownData = false;
@@ -51,6 +55,7 @@ function navigate() {
     history.replaceState(null, "", link(name)); // the key must not be copied along with a link
   }
   SCREENS[name].leave?.();
+  document.querySelector("dialog")?.close();
   readAddress();
   name = Object.hasOwn(SCREENS, screenName()) ? screenName() : "health";
   resume();
@@ -76,6 +81,7 @@ async function refresh() {
     session.about = about;
     hasShownData = true;
   }
+  if (session.about.map_needs.length && !attributes.data?.names.length) attributes.load();
   status.load();
   openScreen().refresh();
 }
@@ -87,8 +93,8 @@ function togglePause() {
   session.redraw();
 }
 
-async function logOut() {
-  await ask("logout");
+async function leave() {
+  await logOut();
   setToken("");
   refresh();
 }
@@ -106,18 +112,26 @@ function headerStatus() {
 }
 
 function controls() {
-  const { grafana, user } = session.about;
+  const { grafana, user, operator, map_needs } = session.about;
+  const [more, names] = [Object.keys(SCREENS).filter((one) => !IN_FRONT.includes(one)), attributes.data?.names ?? []];
+  const hasMap = !names.length || map_needs.some((/** @type {string} */ one) => names.includes(one));
   const [level, text] = headerStatus();
   const tab = (/** @type {string} */ one) =>
     html`<a href=${link(one)} aria-current=${one === name ? "page" : nothing}>${capital(one)}</a>`;
   return html`
-    <bdi class="muted">${session.about.name}</bdi>
+    <bdi class="muted not-on-phone">${session.about.name}</bdi>
     <p class="status ${level}" role="status">${text}</p>
-    <a href="./">Map</a>
+    <a href="./" ?hidden=${!hasMap}>Map</a>
     ${grafana ? html`<a href=${grafana}>Grafana</a>` : nothing}
-    <button @click=${togglePause}>${paused ? "Resume" : "Pause"} updates</button>
-    <button @click=${logOut}>Log out <bdi>${user}</bdi></button>
-    <nav aria-label="Screens"><div class="tabs">${Object.keys(SCREENS).filter(isPermitted).map(tab)}</div></nav>`;
+    <button @click=${togglePause}>${paused ? "Resume" : "Pause"}<span class="not-on-phone"> updates</span></button>
+    <button @click=${leave}>Log out <bdi class="not-on-phone">${user}</bdi></button>
+    <nav aria-label="Screens">
+      <div class="tabs">
+        ${IN_FRONT.filter(isPermitted).map(tab)}
+        ${operator ? html`<a href=${link(more[0])} aria-current=${more.includes(name)}>More</a>` : nothing}
+      </div>
+      ${operator ? html`<div class="tabs" ?hidden=${!more.includes(name)}>${more.map(tab)}</div>` : nothing}
+    </nav>`;
 }
 
 session.redraw = () => {
@@ -127,7 +141,7 @@ session.redraw = () => {
   document.title = isOpen ? `${capital(name)} · ${session.about.name} · Kittiwake` : "Kittiwake console";
   const page = html`
     <header class="top">
-      <img src=${new URL("../icon.svg", import.meta.url).href} alt=""><b>Kittiwake</b>${isOpen ? controls() : nothing}
+      <img src=${new URL("../icon.svg", import.meta.url).href} alt=""><b class=${isOpen ? "not-on-phone" : ""}>Kittiwake</b>${isOpen ? controls() : nothing}
     </header>
     <main>${isOpen ? html`<h1 tabindex="-1">${heading}</h1>${view()}` : loginView(resume)}</main>`;
   render(page, document.body);

@@ -52,6 +52,10 @@ export const ago = (seconds) => `${period(Date.now() / 1000 - seconds)} ago`;
 /** @param {Event} event */
 export const typed = (event) => /** @type {HTMLInputElement} */ (event.target).value;
 
+/** @param {string} severity a condition that has none counts as a warning */
+export const severityView = (severity) =>
+  html`<span class="badge ${{ critical: "bad", info: "" }[severity] ?? "warn"}">${severity || "warning"}</span>`;
+
 /** @param {any} publication as `SeenPublication.shown` makes it */
 export function publicationView({ at_s, publisher, sequence, what, attributes, more }) {
   const pair = (/** @type {string[]} */ [name, value]) => html`<span><bdi>${name}</bdi> <bdi>${value}</bdi></span> `;

@@ -1,10 +1,11 @@
 // The console's requests to the server (actors/web/console/routes.py), and the key or token that they carry.
 
-const STORED = "kittiwake-console";
+import { storedToken, storeToken } from "../account.js";
+
 const PATIENCE_MS = 30_000;
 
 export const session = {
-  token: sessionStorage.getItem(STORED) ?? "",
+  token: storedToken(),
   /** @type {{error: string, users: boolean} | null} why the token was refused, and whether user logins exist */
   denied: null,
   /** @type {any} the answer to `about` */
@@ -16,7 +17,7 @@ export const session = {
 /** Use this key or token from now on, in this tab. @param {string} token */
 export function setToken(token) {
   Object.assign(session, { token, denied: null, about: null });
-  sessionStorage.setItem(STORED, token);
+  storeToken(token);
 }
 
 /** @param {string} name @param {object} body @param {AbortSignal} signal */

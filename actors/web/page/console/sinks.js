@@ -56,6 +56,7 @@ function sinkView(sink, place) {
         ? html`<p class="controls">${buttonView(name, "sink-test", "Send a test")} ${unsent ? buttonView(name, "sink-resend", `Resend ${plural(unsent, "dead letter")}`) : nothing}</p>`
         : nothing}
     </div>
+    ${sink.warning ? html`<p class="answer warn">${capital(sink.warning)}</p>` : nothing}
     <div role="status" class="outcome">${outcomeView(changes.get(name))}</div>
     <dl class="numbers">${Object.entries(numbers).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl>
     ${error

@@ -10,18 +10,18 @@ const THINNEST = 3;
 /** @typedef {{key: string, spans: [number, number | null][]}} Row an alarm that is still active has no end */
 
 /** @param {any} trial the answer to `condition-trial` */
-export function timelineView({ period_s, until_s, complete, alarms, keys, rows, notes }) {
+export function timelineView({ covered: { from_s, to_s }, alarms, keys, rows, notes }) {
   const found = alarms ? `${plural(alarms, "alarm")} for ${plural(keys, "device")}` : "No alarm";
   return html`
     <p class="figure" role="status">
-      <b>${found}</b> <span>${complete ? `in the last ${period(period_s)}` : "until the trial stopped"}</span>
+      <b>${found}</b> <span>in the ${period(Math.round(to_s - from_s))} from ${clock(from_s)} to ${clock(to_s)}</span>
     </p>
     ${notes.map((/** @type {string} */ note) => html`<p class="answer warn">${note}</p>`)}
-    ${rows.length ? tableView(rows, complete ? until_s : -Infinity) : nothing}
+    ${rows.length ? tableView(rows, to_s) : nothing}
     ${keys > rows.length ? html`<p class="muted">These are the ${rows.length} devices with the most alarms.</p>` : nothing}`;
 }
 
-/** @param {Row[]} rows @param {number} until_s the end of the trial, if it has reached that */
+/** @param {Row[]} rows @param {number} until_s the end of the period that the trial has covered */
 function tableView(rows, until_s) {
   // The axis starts at the first alarm: the store may be much younger than the period, and event times much older.
   const times = rows.flatMap(({ spans }) => spans.flatMap(([start, end]) => [start, end ?? start]));

@@ -1,0 +1,132 @@
+// Draws lists of active and past alarms, and acknowledges them. The Alarms screen and a device's page share it.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import { link } from "./address.js";
+import { noteField, openDialog } from "./dialog.js";
+import { muteButton } from "./mutes.js";
+import { ago, clock, count, period, plural, severityView } from "./parts.js";
+import { Change, session } from "./session.js";
+
+/** A list that is held in place only grows, so it is sorted again at this length. */
+const HELD_MAX = 200;
+
+/** @type {Map<string, Change>} one for each activation, so that a slow one does not swallow the next click */
+const acknowledging = new Map();
+/** @type {Set<string>} */
+const selected = new Set();
+/** @type {{request: string, rows: any[]}} the active alarms, as they were last drawn */
+let drawn = { request: "", rows: [] };
+let outcome = "";
+
+const idOf = (/** @type {any} */ alarm) => String(alarm.activation);
+const isNew = (/** @type {any} */ alarm) => !alarm.acknowledged && !alarm.gone && !alarm.ended_s;
+
+// The selection and the outcomes would be out of date on the next visit.
+addEventListener("hashchange", () => {
+  selected.clear();
+  outcome = "";
+  for (const [id, { busy }] of acknowledging) if (!busy) acknowledging.delete(id);
+});
+
+/**
+ * Keep the rows in place under the pointer or the focus, or a click could acknowledge another alarm.
+ * An alarm that has left the list keeps its row meanwhile, and new alarms are appended.
+ * @param {any[]} listed @param {string} request
+ */
+function steady(listed, request) {
+  const isAimedAt = document.querySelector(".alarm-rows:is(:hover, :has(:focus-visible)), dialog");
+  const held = isAimedAt && request === drawn.request && drawn.rows.length < HELD_MAX ? drawn.rows : [];
+  const rows = [...held.map((one) => ({ ...one, gone: true })), ...listed];
+  drawn = { request, rows: [...new Map(rows.map((one) => [idOf(one), one])).values()] };
+  return drawn.rows;
+}
+
+/** Draw the active alarms. @param {import("./session.js").Query} query of `alarms` */
+export function activeRows({ data, answered }) {
+  const refusalView = (/** @type {Change} */ { failure, answered }) =>
+    failure ? html`<p class="failure" role="alert">An alarm of <bdi>${answered.activation[0]}</bdi> was not acknowledged: ${failure.error}</p>` : nothing;
+  return html`
+    <ul class="rows alarm-rows">${steady(data.alarms, JSON.stringify(answered)).map((one) => alarmView(one, data.may_acknowledge))}</ul>
+    <div class="stack outcomes">
+      ${[...acknowledging.values()].map(refusalView)}${outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing}
+    </div>`;
+}
+
+/** Offer to acknowledge the selected alarms, or else all that were found. @param {import("./session.js").Query} query */
+export function acknowledgeManyButton({ data, answered }) {
+  const waiting = data.alarms.filter(isNew);
+  const picked = selected.size ? waiting.filter((/** @type {any} */ one) => selected.has(idOf(one))) : waiting;
+  if (!picked.length) selected.clear();
+  // Name the alarms where possible, so that one which starts while the form is open is not acknowledged unseen.
+  const hasUnlisted = !selected.size && !answered.device && data.found > waiting.length && waiting.length === data.alarms.length;
+  const target = hasUnlisted ? { search: answered.search } : { activations: picked.map((/** @type {any} */ one) => one.activation) };
+  const open = () => openDialog({
+    title: `Acknowledge ${plural(hasUnlisted ? data.found : picked.length, "alarm")}`,
+    fields: noteField,
+    action: "Acknowledge",
+    route: "alarm-acknowledge",
+    request: ({ note }) => ({ ...target, note }),
+    done({ acknowledged, ended }) {
+      selected.clear();
+      outcome = `Acknowledged ${plural(acknowledged, "alarm")}.${ended ? ` ${count(ended)} had already ended.` : ""}`;
+    },
+  });
+  return html`<button ?hidden=${!data.may_acknowledge} ?disabled=${!picked.length} @click=${open}>
+    Acknowledge ${selected.size ? `${picked.length} selected` : "all"}
+  </button>`;
+}
+
+/** @param {string} label @param {[string, unknown][] | null} values */
+function valuesView(label, values) {
+  if (!values?.length) return nothing;
+  return html`<p class="attributes" title=${values.map((pair) => pair.join(" ")).join(", ")}>
+    <b>${label}</b> ${values.map(([name, value]) => html`<span><bdi>${name}</bdi> <bdi>${value}</bdi></span> `)}
+  </p>`;
+}
+
+/** @param {any} alarm the start of a past one can be unknown */
+function timeText({ silent, since_s, ended_s }) {
+  if (!ended_s) return `${silent ? "Silent since" : "Since"} ${clock(since_s)}, ${ago(since_s)}`;
+  if (since_s === null) return `Until ${clock(ended_s)}`;
+  return `${silent ? "Silent from" : "From"} ${clock(since_s)} to ${clock(ended_s)}, ${period(ended_s - since_s)}`;
+}
+
+/** @param {any} alarm an active or a past one @param {boolean} mayAcknowledge */
+export function alarmView(alarm, mayAcknowledge) {
+  const { activation, condition, key, device, ended_s, acknowledged, muted_until_s, gone } = alarm;
+  const [id, subject, isOffered] = [idOf(alarm), `${condition} ${key}`, mayAcknowledge && isNew(alarm)];
+  function acknowledge() {
+    const change = acknowledging.get(id) ?? new Change("alarm-acknowledge");
+    acknowledging.set(id, change);
+    change.send({ activation });
+  }
+  function select() {
+    if (!selected.delete(id)) selected.add(id);
+    session.redraw();
+  }
+  let state = html`<span class="badge ${isNew(alarm) ? "bad" : ""}">${gone ? "no longer listed" : "not acknowledged"}</span>`;
+  if (isOffered) {
+    state = html`<button aria-disabled=${acknowledging.get(id)?.busy ?? false} @click=${acknowledge}>Acknowledge<span class="spoken"> ${subject}</span></button>`;
+  } else if (acknowledged && !gone) {
+    const { by, at_s, note } = acknowledged;
+    state = html`<div class="origin" title="${by}, ${clock(at_s)} ${note}">
+      <p>Acknowledged by <bdi>${by}</bdi></p> <p>${clock(at_s)}${note ? html`: <b><bdi>${note}</bdi></b>` : nothing}</p>
+    </div>`;
+  }
+  const targets = { "This alarm": { activation }, ...(device ? { "All alarms of this device": { device } } : {}) };
+  return html`<li class=${isNew(alarm) ? "new" : ""}>
+    <input type="checkbox" aria-label="Select ${subject}" ?hidden=${!isOffered} .checked=${selected.has(id)} @change=${select}>
+    <div>
+      <p>
+        ${severityView(alarm.severity)} <b title=${alarm.rule || nothing}><bdi>${condition}</bdi></b>
+        ${device ? html`<a href=${link("devices", { device })}><bdi>${key || device}</bdi></a>` : html`<bdi>${key}</bdi>`}
+      </p>
+      <p class="origin">
+        ${timeText(alarm)}
+        ${muted_until_s ? html`<span class="badge">muted until ${clock(muted_until_s)}</span>` : nothing} <bdi>${alarm.note}</bdi>
+      </p>
+    </div>
+    <div class="values">${valuesView("At start", alarm.values)}${valuesView("Now", alarm.current)}</div>
+    <div class="actions">${state} ${alarm.may_mute && !ended_s && !gone ? muteButton(subject, targets) : nothing}</div>
+  </li>`;
+}

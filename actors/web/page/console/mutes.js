@@ -1,0 +1,46 @@
+// The form that mutes an alarm, a device or a condition, and the list of the mutes that are in force.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import { noteField, openDialog } from "./dialog.js";
+import { clock } from "./parts.js";
+
+const HOURS = Object.entries({ "1 hour": 1, "8 hours": 8, "1 day": 24, "1 week": 168 });
+
+/** Return the local time in some hours, as a `datetime-local` field takes it. @param {number} hours */
+function localTime(hours) {
+  const then = new Date(Date.now() + hours * 3600_000);
+  return new Date(then.getTime() - then.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
+}
+
+/** @param {string} subject @param {Record<string, object>} targets what the user can choose to mute, by its description */
+export function muteButton(subject, targets) {
+  const preset = (/** @type {[string, number]} */ [text, hours]) =>
+    html`<button type="button" @click=${(/** @type {any} */ event) => (event.target.form.until.value = localTime(hours))}>${text}</button>`;
+  const open = () => openDialog({
+    title: `Mute ${subject}`,
+    fields: html`
+      <p class="muted">A muted alarm stays visible here. It is sent when the mute ends, if it is still active.</p>
+      <label>What to mute <select name="target">${Object.keys(targets).map((text) => html`<option>${text}</option>`)}</select></label>
+      <label>Until <input name="until" type="datetime-local" required min=${localTime(0)} value=${localTime(1)}></label>
+      <div class="chips">${HOURS.map(preset)}</div>
+      ${noteField}`,
+    action: "Mute",
+    route: "alarm-mute",
+    request: ({ target, until, note }) => ({ ...targets[target], until_s: new Date(until).getTime() / 1000, note }),
+  });
+  return html`<button @click=${open}>Mute<span class="spoken"> ${subject}</span></button>`;
+}
+
+/** @param {any} mute */
+export function muteView({ id, condition, device, until_s, by, note, may_mute }) {
+  const subject = `${condition || "all alarms"} of ${device || "all devices"}`;
+  const fields = html`<p>The alarms that this mute has held back are sent now, if they are still active.</p>`;
+  const open = () => openDialog({ title: `Unmute ${subject}`, fields, action: "Unmute", route: "alarm-unmute", request: () => ({ id }) });
+  return html`<li class="with-button">
+    <div>
+      <p>Muted: <b><bdi>${subject}</bdi></b></p>
+      <p class="origin">Until ${clock(until_s)}${by ? html`, by <bdi>${by}</bdi>` : nothing}${note ? html`: <bdi>${note}</bdi>` : nothing}</p>
+    </div>
+    <button ?hidden=${may_mute === false} @click=${open}>Unmute<span class="spoken"> ${subject}</span></button>
+  </li>`;
+}
