@@ -254,12 +254,12 @@ class Coordinator:
         Args:
             nonce: Random digits for the cluster's id, unless it has one. The name alone would not do, because two
                 clusters can have the same name, and a cluster can be renamed.
-            now_us: The wall-clock time, which is recorded if the cluster starts to store every publication.
+            now_us: The wall-clock time, which is recorded if the cluster stores every publication.
         """
         if nonce and not self._shared.stored.cluster:
             self._shared.stored.cluster = f"{self._name}-{nonce}"
             self._shared.persist()
-        if self._shared.stored.note_output(self._stores_all_in, now_us):
+        if self._shared.stored.note_output(self._stores_all_in, now_us, is_cold=self._cold):
             self._shared.persist()
         self._conditions.start()
         self._arrivals.start(cold=self._cold)

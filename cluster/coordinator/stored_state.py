@@ -6,9 +6,11 @@ import msgspec
 
 from cluster.coordinator.target import Slots, Target, Worker
 from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
+from cluster.mutes import HeldAlarm, Mute
 from cluster.view.assignment import Grid
 
 BY_REQUEST, BY_LOAD = "request", "load"
+RESTARTS_KEPT = 100
 
 
 class StoredState(msgspec.Struct, array_like=True):
@@ -80,12 +82,19 @@ class StoredState(msgspec.Struct, array_like=True):
     """`Target.workers`."""
     workers_by: str = ""
     """What has decided the number of workers: BY_REQUEST, BY_LOAD, or "" if the cluster does not scale by workers."""
+    mutes: list[Mute] = []
+    """The mutes. Those that have ended are deleted when the next one is added."""
+    held_alarms: dict[str, dict[str, HeldAlarm]] = {}
+    """The muted alarms that each sink has yet to send, by the sink's client id and the alarm's name."""
 
-    def note_output(self, path: str | None, now_us: int) -> bool:
+    def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""
         former = self.stored_since
         if path != (None if former is None else former.path):
             self.stored_since = None if path is None else StoredSince(now_us, not self.epoch, path)
+        elif former is not None and is_cold:
+            restarts_us = (*former.restarts_us, now_us)[-RESTARTS_KEPT:]
+            self.stored_since = msgspec.structs.replace(former, restarts_us=restarts_us)
         return self.stored_since != former
 
     @property

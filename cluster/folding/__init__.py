@@ -34,6 +34,8 @@ docs/reference/rules.md for the language.
     clocks             the clock of one key, and the detection of steps of the broker's clock
     event_time         runs a rule on the readings' own timestamps, with one watermark per key
     forwarded          runs a rule on readings that a gateway or link delivers late
+    gateways           keeps a report's periods open for the backlogs of gateways
+    side_messages      decides whether an alarm uses a will or a message on a side topic
     saved_state        the stored form of a rule's state
     fold               runs a rule: keys, timers and the clock
     trial              runs a rule on recorded readings, without a cluster

@@ -15,7 +15,7 @@ a condition can start or end without a reading. It is then evaluated with the at
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import msgspec
@@ -49,9 +49,11 @@ class ConditionRow(FoldRow, array_like=True, tag=10):
     The options `lasting` and `ended_for` set the delay.
     """
     since_us: int = 0
-    """When the condition started, or when it ended if the end has not been reported yet."""
+    """When the condition started."""
     newest: Arrival | None = None
     memory: list[Accumulator] = msgspec.field(default_factory=list)
+    ended_us: int = 0
+    """When the condition last ended. Before format 5, `since_us` held this time in the state ENDING."""
 
 
 class ConditionRule(ExpressionRule):
@@ -88,6 +90,24 @@ class ConditionRule(ExpressionRule):
         row.due_us = min(row.state_us, self._memory.next_us(row.memory))
         return results
 
+    def adopt(self, row: ConditionRow, former: ConditionRule | None, *, needs_proof: bool) -> None:
+        """Evaluate the newest reading in a row of an earlier version of the rule (`carrying.py`).
+
+        Args:
+            former: That version, or None to discard the row's windows.
+            needs_proof: Whether the alarm ends unless `when` is true. An unknown result would keep it for ever.
+        """
+        memory, row.memory = row.memory, self._memory.new()
+        if row.newest is None:
+            return
+        attributes = _attributes(row.newest.payload)
+        self._memory.add(row.memory, attributes, row.time_us)
+        if former is not None:
+            self._memory.inherit(row.memory, former._memory, memory)
+        if needs_proof and self._when(attributes, row.memory) is not True:
+            row.state, row.state_us = OFF, NEVER
+        self._evaluate(row, attributes, row.time_us)
+
     def _evaluate(self, row: ConditionRow, attributes: Attributes, at_us: int) -> list[RuleResult]:
         results: list[RuleResult] = []
         if row.state == OFF:
@@ -101,7 +121,7 @@ class ConditionRule(ExpressionRule):
                 row.state, row.state_us = OFF, NEVER
         elif row.state == ON:
             if self._is_over(attributes, row.memory):
-                row.state, row.state_us, row.since_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
+                row.state, row.state_us, row.ended_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
                 results = self._end_state(row, at_us)
         elif self._is_over(attributes, row.memory) is False:
             row.state, row.state_us = ON, NEVER
@@ -119,6 +139,13 @@ class ConditionRule(ExpressionRule):
         holds = self._when(attributes, memory)
         return False if holds else True if holds is False and self._until is None else None
 
+    def evidence_us(self, row: ConditionRow, time_of: Callable[[Arrival], int]) -> int:
+        return -NEVER if row.state == OFF or row.newest is None else time_of(row.newest)
+
+    def add_to_windows(self, row: ConditionRow, attributes: dict[str, Any], at_us: int) -> None:
+        self._memory.add(row.memory, attributes, at_us)
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+
     def is_urgent(self, row: ConditionRow | None, attributes: dict[str, Any]) -> bool:
         if self._memory.used or self._lasting_us or self._ended_for_us:
             return False
@@ -132,7 +159,8 @@ class ConditionRule(ExpressionRule):
         entered = row.state == PENDING
         row.state, row.state_us = (ON, NEVER) if entered else (OFF, NEVER)
         self._memory.record_result(row.memory)
-        return [RuleResult("entered" if entered else "left", at_us, row.newest, since_us=row.since_us)]
+        since_us = row.since_us if entered else row.ended_us or row.since_us
+        return [RuleResult("entered" if entered else "left", at_us, row.newest, since_us=since_us)]
 
     def postpone(self, row: ConditionRow, by_us: int) -> bool:
         """Extend the delay before the condition's start or end is reported. Window values still expire on time."""
@@ -157,7 +185,8 @@ class ConditionRule(ExpressionRule):
         return row.state == OFF
 
     def describe(self, row: ConditionRow, now_us: int) -> str:
-        since, due = seconds_text(now_us - row.since_us), seconds_text(row.state_us - now_us)
+        since_us = row.ended_us if row.state == ENDING and row.ended_us else row.since_us
+        since, due = seconds_text(now_us - since_us), seconds_text(row.state_us - now_us)
         return {
             OFF: "its condition does not hold",
             PENDING: f"its condition has held for {since}, and will be reported in {due} if it lasts",

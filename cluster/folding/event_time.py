@@ -104,7 +104,7 @@ class EventTime:
         if own_us is None:
             self._table.skips.add("no_time", f"{value_text(self._attribute, attributes)}, but 'at' needs a time")
             if clock is not None:
-                self._hear(key, clock, now_us)
+                self._hear(key, clock, arrival, now_us)
             return []
         results = self._follow(key, own_us) if self._inherited and own_us < wall_us - LIVE_US else []
         if self._spare:
@@ -113,7 +113,7 @@ class EventTime:
         clock = self.clocks.get(key) or self.add(key, KeyClock(wall_us, now_us, ASSUMED))
         at_us = self._place(clock, own_us, attributes, now_us, wall_us)
         if at_us is None:
-            self._hear(key, clock, now_us)
+            self._hear(key, clock, arrival, now_us)
         else:
             results += self._accept(key, clock, at_us, arrival, now_us, wall_us)
             results += self._enter(key, clock, at_us, arrival, attributes, now_us, is_usable)
@@ -200,7 +200,7 @@ class EventTime:
         if clock.origin != OWN or at_us > clock.newest_us:
             clock.advance(at_us, now_us)
         elif at_us == clock.newest_us:
-            self._hear(key, clock, now_us)
+            self._hear(key, clock, arrival, now_us)
         return results
 
     def _enter(
@@ -263,10 +263,12 @@ class EventTime:
         is_late = is_late or at_us > own_us
         return self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
 
-    def _hear(self, key: Key, clock: KeyClock, now_us: int) -> None:
+    def _hear(self, key: Key, clock: KeyClock, arrival: Arrival, now_us: int) -> None:
         """Treat a reading that does not advance its key's clock as a sign of life, which prevents a false "silent"."""
         row = self._table.rows.get(key)
-        if row is not None and now_us - clock.arrived_us >= SECOND and self._rule.hear(row, clock.expected_us(now_us)):
+        if row is None or not self._watches_gaps or now_us - clock.arrived_us < SECOND:
+            return
+        if self._rule.is_sign_of_life(_attributes(arrival.payload)) and self._rule.hear(row, clock.expected_us(now_us)):
             self._table.rewrite(key)
 
     # Time ----------------------------------------------------------------------------------------------------------

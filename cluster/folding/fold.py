@@ -30,7 +30,8 @@ import msgspec
 
 from cluster.folding.clocks import ASSUMED, KeyClock
 from cluster.folding.event_time import BUFFERED_SIZE, EventTime, timestamp_us
-from cluster.folding.forwarded import ForwardedKeys, Timeline, forwarded_us
+from cluster.folding.forwarded import ForwardedKeys, Timeline, accepted_us, forwarded_us
+from cluster.folding.gateways import Gateways
 from cluster.folding.keys import ALL_BUCKETS, Key, bucket_bit, key_of_values
 from cluster.folding.kinds import rule_of, states_of
 from cluster.folding.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
@@ -38,6 +39,7 @@ from cluster.folding.outages import Outages
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, RuleResult, size_of
 from cluster.folding.saved_state import FORMAT, FoldState, decode_state, replay_steps
+from cluster.folding.side_messages import SideMessages
 from cluster.folding.skips import REASONS, clears_retained, value_text
 from cluster.folding.spans import Months, Readings
 from cluster.folding.table import RowStep, RowTable
@@ -45,7 +47,7 @@ from cluster.folding.windows import NEVER
 from cluster.language.context import NO_CONTEXT, Context
 from cluster.language.tree import Scalar
 from cluster.reading_time import EDGE_TIME, ORIGIN_TIME
-from cluster.wire.content import CONTENT
+from cluster.wire.content import CONTENT, PLAIN_HEADS
 
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
@@ -91,6 +93,8 @@ class Fold:
         """Whether rule time stands still in an outage. Otherwise, without `at`, the rule's deadlines are postponed."""
         self._outages = Outages()
         self._rule = rule_of(query, self.limits, context)
+        self.side_messages = SideMessages(query)
+        self._rule.is_sign_of_life = self.side_messages.is_sign_of_life
         self._per = query.per if query.per is not None and query.per.parts else None
         budget = budget or FoldBudget(self.limits.keys, NEVER)
         self.table = RowTable(self._rule, self.limits, budget, is_keyed=self._per is not None)
@@ -121,6 +125,7 @@ class Fold:
         self._event_time = None if self.query.at is None else EventTime(self.query, self.table)
         self._forwarded = ForwardedKeys(self.query, self.table)
         self.timelines = self._forwarded.timelines
+        self.gateways = Gateways(self.query.late or 0, self.table) if self.query.waits_for_gateways else None
         self._timers: list[tuple[int, Key]] = []
         """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
@@ -149,16 +154,16 @@ class Fold:
         """
         self.skips.latest = None
         key = self.last_key = self._key_of(arrival, attributes)
+        if key is not None and self.buckets is not None and not self.buckets & bucket_bit(key):
+            return []  # it was matched before the key was given to another part, which has it too
+        if self._is_alarm and CONTENT in attributes and (reason := self._why_no_reading(attributes)):
+            self.skips.add(reason, REASONS[reason])
+            return []
         if key is None:
             needs = key_needs(self.query)
             name = unfit_name(needs, attributes)
             problem = "the position is not on the earth" if name is None else value_text(name, attributes)
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
-            return []
-        if self.buckets is not None and not self.buckets & bucket_bit(key):
-            return []  # it was matched before the key was given to another part, which has it too
-        if self._is_alarm and CONTENT in attributes and clears_retained(attributes):
-            self.skips.add("cleared", REASONS["cleared"])
             return []
         unusable = self._values.unusable(attributes)
         if self._event_time is None:
@@ -170,6 +175,15 @@ class Fold:
         if unusable is not None and self.skips.latest is None:
             self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
         return self._numbered(results) if results else results
+
+    def _why_no_reading(self, attributes: dict[str, Any]) -> str:
+        """Return the reason for which an alarm skips an MQTT message, or ""."""
+        content = attributes[CONTENT]
+        if type(content) is str and len(content) > 2 and content[:2] in PLAIN_HEADS:
+            return ""  # the usual case: a payload without a mark
+        if clears_retained(attributes):
+            return "cleared"
+        return "" if self.side_messages.is_used(attributes) else "no_reading"
 
     def _key_of(self, arrival: Arrival, attributes: dict[str, Any]) -> Key | None:
         return ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
@@ -211,10 +225,9 @@ class Fold:
 
     def time_of(self, arrival: Arrival) -> int:
         """Return the time by which the rule orders a reading: its timestamp with `at`, else its acceptance time."""
-        attributes = _attributes.decode(arrival.payload)
         if self.query.at is None:
-            return forwarded_us(arrival, attributes) or arrival.time_us
-        return timestamp_us(attributes.get(self.query.at)) or 0
+            return accepted_us(arrival)
+        return timestamp_us(_attributes.decode(arrival.payload).get(self.query.at)) or 0
 
     def current(self) -> list[RuleResult]:
         """Return results that restate the current state, such as active alarms, with new sequence numbers."""
@@ -238,6 +251,8 @@ class Fold:
         state = self._rule.describe(row or self._rule.new(now_us), now_us)
         if self._forwarded.waits(key):
             state += f"; its timers wait until {self.timelines[key].forwarder!r} has delivered its backlog"
+        elif self.gateways is not None and self.awaited:
+            state += "; a period waits until the gateways have delivered their backlogs"
         return f"{state}; {waiting}" if buffered else state
 
     # Time ----------------------------------------------------------------------------------------------------------
@@ -255,7 +270,7 @@ class Fold:
         while self._waiting and self._waiting[0][0] <= clock_us:
             results += self._next_waiting()
         results += self._fire(clock_us, most)
-        if self._timers:
+        if self._timers and self.gateways is None:
             clock_us = min(clock_us, max(self._timers[0][0], self.clock_us))
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
@@ -265,13 +280,16 @@ class Fold:
     @property
     def awaited(self) -> Collection[str]:
         """The gateways and links for whose progress a timer waits."""
-        return self._forwarded.waiting.keys()
+        return self._forwarded.waiting.keys() if self.gateways is None else self.gateways.awaited
 
     def confirm(self, forwarder: str, until_us: int, *, is_assumed: bool = False) -> list[RuleResult]:
         """Fire the timers that wait for a gateway or link, which has delivered everything up to `until_us`.
 
         If that is only assumed, each key's timers are delayed as much as its newest reading was.
         """
+        if self.gateways is not None:
+            self.gateways.confirm(forwarder, until_us - self._skew_us, is_assumed)
+            return []  # `advance` emits the reports, in batches
         buffered = {one[5] for one in self._waiting}
         results: list[RuleResult] = []
         for key in [key for key in self._forwarded.waiting.get(forwarder, ()) if key not in buffered]:
@@ -283,12 +301,15 @@ class Fold:
     def finish(self, clock_us: int) -> list[RuleResult]:
         """Like `advance`, at the end of a recording, when no backlog can follow."""
         results = self.advance(clock_us)
-        return results + [one for forwarder in list(self.awaited) for one in self.confirm(forwarder, clock_us)]
+        results += [one for forwarder in list(self.awaited) for one in self.confirm(forwarder, clock_us)]
+        return results + self.advance(clock_us)
 
     @property
     def due_us(self) -> int:
         """The earliest wall-clock time at which `advance` may have work to do."""
         due_us = min(self._timers[0][0], self._sweep_us) if self._timers else self._sweep_us
+        if self.gateways is not None:
+            due_us = self.gateways.due_us(due_us, self.clock_us)
         return self._skew_us + (min(due_us, self._waiting[0][0]) if self._waiting else due_us)
 
     def pause(self, begin_us: int, end_us: int, grace_us: int = 0) -> None:
@@ -379,10 +400,16 @@ class Fold:
             due_us, key = heappop(self._timers)
             if self._scheduled.get(key) != due_us:
                 continue
+            missing = 0 if self.gateways is None else self.gateways.close(due_us, until_us)
+            if missing is None:
+                heappush(self._timers, (due_us, key))
+                break
             del self._scheduled[key]
             most -= 1
             if self._due_of(key) <= due_us:
                 results += self._fire_key(key, due_us)
+                if missing:
+                    results[-1].values = {**(results[-1].values or {}), "missing_gateways": missing}
             self._schedule(key)
         return results
 
@@ -396,7 +423,14 @@ class Fold:
     ) -> list[RuleResult]:
         """Update the key's state with a reading that has no timestamp of its own, and return the results."""
         may_be_forwarded = EDGE_TIME in attributes or ORIGIN_TIME in attributes
-        if key in self.timelines or (may_be_forwarded and forwarded_us(arrival, attributes) is not None):
+        if self.gateways is not None:
+            first_us = forwarded_us(arrival, attributes) if may_be_forwarded else None
+            own_us = max(at_us, self.gateways.closed_us) if first_us is None else min(first_us - self._skew_us, at_us)
+            if first_us is not None and not self.gateways.take(arrival.publisher, own_us, at_us):
+                self.skips.add("late", "its period has already closed; a longer 'late' keeps periods open")
+                return []
+            at_us = own_us
+        elif key in self.timelines or (may_be_forwarded and forwarded_us(arrival, attributes) is not None):
             results = self._forwarded.take(key, arrival, attributes, at_us, self.clock_us, self._skew_us)
             self._schedule(key)
             return results
@@ -455,6 +489,10 @@ class Fold:
                 continue
             self._remove(key)
         return results
+
+    def time_of_key(self, key: Key, now_us: int) -> int:
+        """Convert a wall-clock time to the timeline of a key's row."""
+        return self._time_of(key, now_us - self._skew_us)
 
     def _time_of(self, key: Key, now_us: int) -> int:
         if self._event_time is None:
@@ -536,6 +574,8 @@ class Fold:
             parts=self.limits.parts,
             skew_us=self._skew_us,
             earlier_pauses=earlier,
+            gateways=self.gateways.known if self.gateways else {},
+            closed_us=self.gateways.closed_us if self.gateways else 0,
         )
 
     def waiting(self) -> list[tuple[int, Arrival]]:
@@ -587,10 +627,15 @@ class Fold:
             raise ValueError("the state is of another query or format")
         self._set_outages(found.outages)
         if steps:
-            replay_steps(
-                rule_of(self.query, FoldLimits(parts=found.parts), self._context), self._rule.outages, found, steps
-            )
+            rule = rule_of(self.query, FoldLimits(parts=found.parts), self._context)
+            if found.format >= 5:  # the steps of earlier formats took every message for a sign of life
+                rule.is_sign_of_life = self._rule.is_sign_of_life
+            replay_steps(rule, self._rule.outages, found, steps)
         self._reset()
+        if self.gateways is not None:
+            self.gateways.closed_us = found.closed_us
+            for name, progress in found.gateways.items():
+                self.gateways.add(name, progress)
         self.emitted, self.table.is_full = found.told, found.is_full
         self._skew_us = self._former_skew_us = found.skew_us
         keys = dict.fromkeys(found.rows)

@@ -10,6 +10,9 @@ readings that would cancel the timer. A timer that is due therefore waits for on
 `silent` needs no proof, so that it reports a cut. It fires when the timeout has passed since the last reading arrived.
 Nor does a key wait if it has readings from several publishers, because one cut would stop the others' results.
 
+A device can move to another gateway, which then overtakes the first one's backlog. A reading that is much older than
+the one on which an alarm rests therefore does not end that alarm.
+
 A forwarded key keeps its own timeline. The first broker went on while this one was down or stalled, so that timeline
 has no outages.
 """
@@ -23,10 +26,10 @@ import msgspec
 
 from cluster.folding.keys import Key
 from cluster.folding.lexer import SECOND
-from cluster.folding.needs import combines_devices
+from cluster.folding.needs import SKEW_US, combines_devices, reach_us
 from cluster.folding.outages import Outages
 from cluster.folding.query import Query
-from cluster.folding.rows import Arrival, RuleResult
+from cluster.folding.rows import Arrival, RuleResult, seconds_text
 from cluster.folding.table import RowTable
 from cluster.folding.windows import NEVER
 from cluster.reading_time import first_accepted_s
@@ -56,6 +59,11 @@ def forwarded_us(arrival: Arrival, attributes: dict[str, Any]) -> int | None:
     return None if first_s is None else round(first_s * SECOND)
 
 
+def accepted_us(arrival: Arrival) -> int:
+    """Return when the first broker accepted a reading, which may be this one."""
+    return forwarded_us(arrival, msgspec.msgpack.decode(arrival.payload)) or arrival.time_us
+
+
 class ForwardedKeys:
     """The keys of one rule that have had a forwarded reading since their row was created.
 
@@ -67,6 +75,7 @@ class ForwardedKeys:
         self._rule = table.rule
         self._silent_us = query.silent or 0
         self._combines_devices = combines_devices(query)
+        self._reach_us = reach_us(query)
         self._may_wait = query.rule != "every"  # its timer only releases readings that have arrived
         self.timelines: dict[Key, Timeline] = {}
         self.waiting: dict[str, dict[Key, None]] = {}
@@ -84,6 +93,11 @@ class ForwardedKeys:
         shift_us = skew_us if former is None else former.shift_us
         own_us = (arrival.time_us if first_us is None else first_us) - shift_us
         newest_us = own_us if row is None else max(own_us, row.time_us)
+        if first_us is not None and newest_us - own_us > SKEW_US:
+            age_us = self._rule.evidence_us(row, lambda one: accepted_us(one) - shift_us) - own_us
+            if age_us > SKEW_US:
+                self._take_outdated(key, attributes, age_us)
+                return []
         # Whole seconds, so that the jitter of live readings does not cause a write for each.
         offset_us = shift_us - skew_us
         lag_us = offset_us + max(arrived_us - newest_us - offset_us, 0) // SECOND * SECOND
@@ -102,6 +116,15 @@ class ForwardedKeys:
             if one.what == "back":  # the first reading of a backlog is older than the `silent` that the cut caused
                 one.at_us = max(one.at_us, one.since_us + self._silent_us)
         return results
+
+    def _take_outdated(self, key: Key, attributes: dict[str, Any], age_us: int) -> None:
+        """Count a reading in the windows that still cover it, or skip it. The key's alarm and forwarder stay."""
+        row = self._table.rows[key]
+        if age_us < self._reach_us and not self._table.is_half_full:
+            self._rule.add_to_windows(row, attributes, row.time_us)
+            self._table.changed(key)
+        else:
+            self._table.skips.add("late", f"it is {seconds_text(age_us)} older than the reading behind its key's alarm")
 
     def due_us(self, key: Key, skew_us: int) -> int:
         """Return when `fire` has work to do for the key, in rule time, or NEVER."""

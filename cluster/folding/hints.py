@@ -61,36 +61,40 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
         conditions: The names of the conditions that exist, or None if they are not known.
     """
     written, rule = read_subscription(text, WIDEST_LIMITS)
-    is_json = written.startswith("{")
-    filter = read_filter(written, WIDEST_LIMITS).tree if is_json else template_of_text(written, WIDEST_LIMITS)
+    filter = filter_tree(written)
     hints = filter_hints(filter, conditions)
     if rule is not None and (hint := never_true(rule) or _stuck_alarm(widest(filter), rule)):
         hints.append(hint)
     return hints
 
 
+def filter_tree(text: str) -> Tree:
+    """Parse a valid filter, which may be JSON or have `$names`."""
+    return read_filter(text, WIDEST_LIMITS).tree if text.startswith("{") else template_of_text(text, WIDEST_LIMITS)
+
+
 def filter_hints(filter: Tree, conditions: Collection[str] | None = None) -> list[str]:
     """Return the warnings about topic wildcards outside `matches`, and about conditions that do not exist."""
     hints = [
         f"{text_of(node)} takes + and # literally; for a pattern, write: topic matches {literal_text(text)}"
-        for node, text in _sought(filter, "topic")
+        for node, text in sought_texts(filter, "topic")
         if not {"+", "#"}.isdisjoint(text.split("/")) and not topic_pattern_fault(text)
     ]
-    for node, name in _sought(filter, NAME_ATTRIBUTE):
+    for node, name in sought_texts(filter, NAME_ATTRIBUTE):
         if conditions is not None and not (isinstance(node, StringMatch) or name in conditions or name[:1] == "$"):
             near = "".join(f" (did you mean {one!r}?)" for one in difflib.get_close_matches(name, conditions, 1))
             hints.append(f"no condition {name!r} is defined{near}, so the filter gets none of its results")
     return hints
 
 
-def _sought(filter: Tree, attribute: str) -> Iterator[tuple[Tree, str]]:
-    """Yield each predicate that looks for a text in an attribute, with that text. `matches` is left out."""
+def sought_texts(filter: Tree, attribute: str, *, with_patterns: bool = False) -> Iterator[tuple[Tree, str]]:
+    """Yield each predicate that looks for a text in an attribute, with that text. `with_patterns` adds `matches`."""
     for node, _ in tree.walk(filter):
         if isinstance(node, Comparison) and node.operator in ("==", "!="):
             values: tuple[object, ...] = (node.value,)
         elif isinstance(node, Membership):
             values = node.values
-        elif isinstance(node, StringMatch) and node.operator != MATCHES:
+        elif isinstance(node, StringMatch) and (with_patterns or node.operator != MATCHES):
             values = (node.text,)
         else:
             continue
@@ -103,8 +107,6 @@ def _stuck_alarm(filter: Tree, query: Query) -> str:
     if query.when is None:
         return ""
     when = expression_text(query.when)
-    if _needs_told(query.when):
-        return f"{when} is never true: told() has no value before the alarm's first result; use previous(), or `only`"
     if not _admits(filter, query.when, True):
         return f"the alarm can never start: the filter admits no reading for which {when} is true"
     end, outcome = (query.when, False) if query.until is None else (query.until, True)
@@ -121,8 +123,9 @@ def _needs_told(node: expression.Node) -> bool:
     if isinstance(node, AllOf | AnyOf):
         return (any if isinstance(node, AllOf) else all)(map(_needs_told, node.operands))
     if isinstance(node, Negated):
-        return isinstance(node.operand, Compared) and _needs_told(node.operand)
-    return isinstance(node, Compared) and any(isinstance(one, LastTold) for one in expression.walk(node))
+        return isinstance(node.operand, Compared | Tested) and _needs_told(node.operand)
+    is_test = isinstance(node, Compared) or (isinstance(node, Tested) and not isinstance(node.predicate, tree.KindTest))
+    return is_test and any(isinstance(one, LastTold) for one in expression.walk(node))
 
 
 def _admits(filter: Tree, node: ConditionNode, outcome: bool) -> bool:
@@ -160,6 +163,9 @@ def never_true(query: Query) -> str:
     for condition in (query.when, query.until, query.only, query.urgent):
         if condition is not None and (hint := _hint(condition)):
             return hint
+    if query.when is not None and _needs_told(query.when):
+        when = expression_text(query.when)
+        return f"{when} is never true: told() has no value before the alarm's first result; use previous(), or `only`"
     return ""
 
 

@@ -35,7 +35,7 @@ class TimeKeywords(PastKeywords, total=False):
     at: str
     """The attribute that holds the event time, in seconds since 1970."""
     late: Duration
-    """How late a reading may arrive, measured in the event time of the attribute that `at` names."""
+    """How late a reading may arrive, in the event time of `at`. Without `at`, how long a report waits for gateways."""
     shared: bool
     """Share one state among all subscribers of this filter and rule. The state outlives their connections."""
     lifetime: Duration

@@ -5,7 +5,7 @@
     option = "per" key | "within" span | "until" condition | "lasting" time | "ended_for" time | "silent" time
            | "expect" "(" value { "," value } ")" | "expect" "box" "(" south "," west "," north "," east ")"
            | "distinct" name | "latest" name | "urgent" condition | "every" span | "timezone" string
-           | "ordered" | "at" name ["late" time] | "shared" | "lifetime" time ["opened_us" number]
+           | "ordered" | "at" name | "late" time | "shared" | "lifetime" time ["opened_us" number]
     span   = time | number ( "readings" | "months" | "years" )
     time   = number [ "ms" | "s" | "m" | "h" | "d" | "w" ]    the default unit is seconds
 
@@ -114,6 +114,11 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
         names = dict.fromkeys((self.rule, *OPTIONS[self.rule], *COMMON_OPTIONS))
         return " ".join(filter(None, (_option_text(self, name) for name in names)))
 
+    @property
+    def waits_for_gateways(self) -> bool:
+        """Whether the rule is a report whose periods stay open for backlogs (`gateways.py`)."""
+        return self.late is not None and self.at is None
+
     def __str__(self) -> str:
         return self.text
 
@@ -156,7 +161,10 @@ def checked(query: Query) -> Query:
     if query.show is not None:
         _check_shown(query)
     if query.late is not None and query.at is None:
-        raise FilterError("'late' is the allowed lateness in event time, so it needs 'at'")
+        if rule != "show" or not isinstance(query.every, int | Months) or query.ordered:
+            raise FilterError("'late' needs 'at', except in a 'show' rule with a time for 'every' and no 'ordered'")
+        if isinstance(query.every, int) and query.late > MAX_PANES * query.every:
+            raise FilterError(f"without 'at', 'late' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
     return query
 
 

@@ -1,12 +1,12 @@
 """The types that all rules share: input readings, results, per-key state (*rows*), limits, and the `Rule` interface.
 
 Rows are serialised directly as msgpack arrays. The tag in the first element identifies the rule and the format, so a
-change to a row's fields needs a new tag. Timers are plain fields of the row.
+change to a row's fields needs a new tag, unless it appends one with a default. Timers are plain fields.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any
 
@@ -192,6 +192,8 @@ class Rule:
     """
     outages = Outages()
     """The outages that the rule's silence and alarm timers do not count."""
+    is_sign_of_life: Callable[[Mapping[str, Any]], bool] = staticmethod(lambda _: True)
+    """Returns whether a message ends silence; see `side_messages.py`."""
 
     def set_outages(self, outages: Outages) -> None:
         self.outages = outages
@@ -221,6 +223,14 @@ class Rule:
     def hear(self, row: Any, at_us: int) -> bool:
         """Restart the key's silence timer for a reading that the rule cannot use. Return whether the row changed."""
         return False
+
+    def evidence_us(self, row: Any, time_of: Callable[[Arrival], int]) -> int:
+        """Return the time of the newest reading of a key whose alarm is active or pending; else -NEVER."""
+        return -NEVER
+
+    def add_to_windows(self, row: Any, attributes: dict[str, Any], at_us: int) -> None:
+        """Add a reading to an alarm's windows without evaluating the alarm."""
+        raise NotImplementedError
 
     def is_urgent(self, row: Any, attributes: dict[str, Any]) -> bool:
         """Return whether a reading causes a result by itself, and so should not wait for late readings.

@@ -10,14 +10,15 @@ import msgspec
 from cluster.errors import RefusedError
 from cluster.folding.clocks import KeyClock
 from cluster.folding.forwarded import NO_OUTAGES, Timeline
+from cluster.folding.gateways import GatewayProgress
 from cluster.folding.keys import Key
 from cluster.folding.outages import Outages
 from cluster.folding.rows import Arrival, Rule
 from cluster.folding.table import AnyRow, RowStep
 
-FORMAT = 4
+FORMAT = 5
 """The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
-latest outage, and format 3 no timelines.
+latest outage, format 3 no timelines, and format 4 no gateways.
 """
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
@@ -43,6 +44,9 @@ class FoldState(msgspec.Struct, array_like=True):
     """The outages before `pause`, oldest first."""
     timelines: dict[Key, Timeline] = {}
     """The keys with forwarded readings, for a rule without `at`."""
+    gateways: dict[str, GatewayProgress] = {}
+    closed_us: int = 0
+    """For a report that waits for these gateways: the end of the latest period that was reported."""
 
     @property
     def outages(self) -> Outages:

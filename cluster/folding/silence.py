@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from cluster.folding.condition import ConditionRow, ConditionRule
@@ -12,6 +12,7 @@ from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, R
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
 from cluster.language.tree import Scalar
+from cluster.wire.content import CONTENT
 
 
 class SilenceRow(FoldRow, array_like=True, tag=11):
@@ -39,14 +40,14 @@ class SilenceRule(Rule):
 
     def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
-        if row.is_silent:
+        if row.due_us == NEVER:
             row.is_silent, row.due_us = False, at_us
         row.newest = arrival
         self.hear(row, at_us)
         return results
 
     def hear(self, row: SilenceRow, at_us: int) -> bool:
-        if row.is_silent:
+        if row.due_us == NEVER:
             return False
         due_us = self.deadline(at_us, self._silent_us)
         is_newest = at_us > row.heard_us and at_us >= self.outages.end_us  # it ends the grace after a restart
@@ -59,6 +60,9 @@ class SilenceRule(Rule):
         row.is_silent, row.due_us = True, NEVER
         return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
+    def evidence_us(self, row: SilenceRow, time_of: Callable[[Arrival], int]) -> int:
+        return row.heard_us if row.is_silent else -NEVER
+
     def silence_due_us(self, row: SilenceRow) -> int:
         return row.due_us
 
@@ -66,7 +70,7 @@ class SilenceRule(Rule):
         return self.fire(row, row.due_us)
 
     def postpone(self, row: SilenceRow, by_us: int) -> bool:
-        if row.is_silent:
+        if row.due_us == NEVER:
             return False
         row.due_us += by_us
         return True
@@ -79,8 +83,8 @@ class SilenceRule(Rule):
         return False
 
     def is_evictable(self, row: SilenceRow) -> bool:
-        """Return whether an idle key's state may be evicted: yes, unless the rule's `expect` option lists it."""
-        return not row.is_expected
+        """Return whether an idle key's state may be evicted: not while it is silent, or if `expect` lists it."""
+        return not (row.is_silent or row.is_expected)
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
         return f"the last reading arrived {seconds_text(now_us - row.heard_us)} ago"
@@ -116,7 +120,11 @@ class WatchedConditionRule(Rule):
 
     def take(self, row: WatchedRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Pass a reading to the silence detector, then to the condition."""
-        results = self.silence.take(row.silence, arrival, attributes, at_us)
+        results: list[RuleResult] = []
+        if CONTENT not in attributes or self.is_sign_of_life(attributes):
+            results = self.silence.take(row.silence, arrival, attributes, at_us)
+        elif row.silence.newest is None and not row.silence.is_expected:
+            row.silence.due_us = NEVER  # a key is watched only from its first reading on
         results += self.condition.take(row.condition, arrival, attributes, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return results
@@ -143,6 +151,13 @@ class WatchedConditionRule(Rule):
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return changed
 
+    def evidence_us(self, row: WatchedRow, time_of: Callable[[Arrival], int]) -> int:
+        return max(self.condition.evidence_us(row.condition, time_of), self.silence.evidence_us(row.silence, time_of))
+
+    def add_to_windows(self, row: WatchedRow, attributes: dict[str, Any], at_us: int) -> None:
+        self.condition.add_to_windows(row.condition, attributes, at_us)
+        row.due_us = min(row.silence.due_us, row.condition.due_us)
+
     def is_urgent(self, row: WatchedRow | None, attributes: dict[str, Any]) -> bool:
         return self.condition.is_urgent(None if row is None else row.condition, attributes)
 
@@ -165,7 +180,7 @@ class WatchedConditionRule(Rule):
         return False
 
     def is_evictable(self, row: WatchedRow) -> bool:
-        """Return whether an idle key may be evicted: its alarm is off and the `expect` option does not list it."""
+        """Return whether an idle key may be evicted: it has no active alarm and `expect` does not list it."""
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
     def retention_us(self, row: WatchedRow) -> int:

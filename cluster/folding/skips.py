@@ -16,6 +16,7 @@ REASONS = {
     "late": "the reading arrived too late",
     "full": "the rule has no capacity for a new key",
     "cleared": "the message only clears a retained MQTT message",
+    "no_reading": "the message is not a reading, but a will or a message on a side topic",
     "private": "the privacy rule `never` withholds the reading, or cannot decide it",
 }
 SHOWN_CHARACTERS = 40

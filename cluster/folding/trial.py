@@ -32,6 +32,8 @@ class Trial:
 
     def __init__(self, query: Query, since_us: int, limits: FoldLimits, budget: FoldBudget, context: Context) -> None:
         self.fold = Fold(query, since_us, limits, budget, context)
+        if self.fold.gateways is not None:
+            self.fold.gateways.live_us = NEVER
         self._now_us = since_us
         self._sequence = 0
         self._elapsed_us = 0
@@ -71,6 +73,8 @@ class Trial:
         fold = self.fold
         has_periods = fold.query.every is not None
         if fold.query.at is None:
+            for name in fold.gateways.known if fold.gateways else ():
+                fold.confirm(name, NEVER)
             return fold.finish(NEVER // 2 if has_periods else self._now_us)
         last_us = max((newest_us for newest_us, _ in self._latest.values()), default=0)
         results: list[RuleResult] = []

@@ -265,6 +265,8 @@ class PastRead(NamedTuple):
     """The earliest acceptance time that the output has a record of, or 0."""
     error: str = ""
     """Why the read has failed. It may be retried."""
+    stops_us: tuple[tuple[int, int], ...] = ()
+    """Each of `ReadPast.restarts_us`, with the acceptance time of the last row seen before it, matching or not."""
 
 
 Event = (

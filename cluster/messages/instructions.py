@@ -270,6 +270,8 @@ class ReadPast(NamedTuple):
     """When the cluster was created, or 0. Older rows come first, because their epochs are those of another cluster."""
     size: int
     """Maximum payload bytes of one batch, unless it has a single row."""
+    restarts_us: tuple[int, ...] = ()
+    """The restarts of the cluster for which to report `PastRead.stops_us`."""
 
 
 Instruction = (

@@ -56,3 +56,5 @@ class StoredSince(msgspec.Struct, frozen=True, array_like=True):
     """Whether the cluster was created at that time, so that it has accepted nothing earlier."""
     path: str
     """The setting `output.path`."""
+    restarts_us: tuple[int, ...] = ()
+    """When the whole cluster has started again since then, oldest first. Rules on the past discount the downtime."""

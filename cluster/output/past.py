@@ -83,6 +83,7 @@ class _Scan:
         log.refresh()
         self._tree = tree_of_normal(decode_normal(request.normal_form))
         self._gone_us = self._lost_us = 0
+        self._stops_us = dict.fromkeys(request.restarts_us, 0)
         known = log.slots()
         times = [one.time_first_us for one in log.segments()]
         for slot, end in request.end.items():
@@ -115,7 +116,8 @@ class _Scan:
             if len(matching := rows.filter(rows.column("payload").is_valid())):
                 batches.append(_columns(matching))
         self.request = request._replace(offsets=offsets)
-        return PastRead(request.reader, tuple(batches), offsets, time_us, self._gone_us, self._lost_us, self._oldest_us)
+        times = time_us, self._gone_us, self._lost_us, self._oldest_us
+        return PastRead(request.reader, tuple(batches), offsets, *times, stops_us=tuple(self._stops_us.items()))
 
     def close(self) -> None:
         """Free the open segments. Their generators refer to this scan, and a garbage collection may be hours away."""
@@ -156,6 +158,8 @@ class _Scan:
     def _matching(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Return the matching rows with their payloads. The last row is kept in any case, to record the progress."""
         accepted = _ints(batch, "time_accepted")
+        for restart_us, stop_us in self._stops_us.items():
+            self._stops_us[restart_us] = int(accepted.max(where=accepted < restart_us, initial=stop_us))
         matches = (accepted >= self.request.since_us) & (accepted < self.request.before_us)
         if self._tree is not None and matches.any():
             matches &= true_rows(self._tree, batch)

@@ -441,7 +441,7 @@ groups:
       # A few late or incomplete readings are normal. A tenth suggests a wrong attribute name or a wrong clock.
       - alert: KittiwakeRulesSkipReadings
         expr: >-
-          sum by (cluster, reason) (rate(kittiwake_rule_skipped_total{reason!~"cleared|private|full"}[5m]))
+          sum by (cluster, reason) (rate(kittiwake_rule_skipped_total{reason!~"cleared|no_reading|private|full"}[5m]))
           > on (cluster) group_left 0.1 * sum by (cluster) (rate(kittiwake_folded_total[5m]))
         for: 15m
         labels: {severity: ticket}

@@ -139,6 +139,8 @@ class Replay:
     """The earliest time for the next read; None while a read is in flight."""
     rows: Buffer = field(default_factory=Buffer)
     """What has been read and not yet delivered."""
+    outages: dict[int, int] | None = None
+    """The restarts of the cluster that the rule has yet to pass, oldest first, each with the time of the stop."""
 
     _changed: dict[Key, None] = field(default_factory=dict)
     _parts: int = 0

@@ -373,9 +373,12 @@ class Replays:
         created_us = self.stored.time_us if self.stored is not None and self.stored.is_creation else 0
         since_us, before_us = cursor.since_us, cursor.before_us
         replay.ahead, replay.read_ms, self._reading[held.subscription] = cursor, None, replay
-        self._out.append(
-            ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
-        )
+        read = ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
+        if self.stored is not None and replay.number in session.folds and not cursor.is_caught_up:
+            read = read._replace(restarts_us=tuple(sorted(one for one in self.stored.restarts_us if one > since_us)))
+            if replay.outages is None:
+                replay.outages = {one: cursor.time_us for one in read.restarts_us if one > cursor.time_us}
+        self._out.append(read)
 
     def was_read(self, read: PastRead) -> None:
         """Buffer the rows that were read for a subscription, unless they reveal a gap that it does not accept."""
@@ -399,6 +402,9 @@ class Replays:
             replay.save()
             self._feeding.send_cursor(session, replay)
             self._answer(session, replay)
+        for restart_us, stop_us in read.stops_us:
+            if replay.outages and restart_us in replay.outages:
+                replay.outages[restart_us] = max(replay.outages[restart_us], stop_us)
         number = columns.pack(columns.UINT32, [replay.number])
         for runs, run, sequence, lengths, payload in read.batches:
             count = len(run) // 4

@@ -29,6 +29,8 @@ def take_past(folds: Folds, session: Session, replay: Replay, chunk: Chunk) -> N
         strict=True,
     ):
         publisher, instance, time_us = chunk.runs[run]
+        if replay.outages:
+            results += _pass_outages(folds, folded, replay, time_us)
         results += _advance_past(folds, folded, replay, time_us - folds.grace_us)
         arrival = Arrival(publisher, instance, sequence, time_us, payload)
         results += folds.feed(folded, arrival, _attributes.decode(payload), is_retained=True)
@@ -43,16 +45,39 @@ def reach_cut(folds: Folds, session: Session, replay: Replay, time_us: int, *, i
     folded = session.folds.get(replay.number)
     if folded is None or folded.fold is None:
         return
-    results = folded.fold.finish(time_us) if is_over else _advance_past(folds, folded, replay, time_us - folds.grace_us)
+    results = _pass_outages(folds, folded, replay, time_us)
+    results += _advance_past(folds, folded, replay, time_us - folds.grace_us)
+    if is_over:
+        results += folded.fold.finish(time_us)
     _push_past(folds, folded, replay, results)
     if replay.past.is_warm and not replay.cursor.is_caught_up and (state := folded.fold.current()):
         folds.push(session, replay.number, state, initial=True)
 
 
+def _pass_outages(folds: Folds, folded: FoldedSubscription[Session], replay: Replay, time_us: int) -> list[RuleResult]:
+    """Discount the cluster's downtime before `time_us`, as a rule did that was running then.
+
+    A crash leaves no record of its time, so an outage begins at the last stored publication before the restart.
+    """
+    results: list[RuleResult] = []
+    passed_us = 0
+    while folded.fold is not None and replay.outages and (end_us := next(iter(replay.outages))) <= time_us:
+        begin_us, passed_us = max(replay.outages.pop(end_us), passed_us), end_us
+        results += _advance_past(folds, folded, replay, begin_us)
+        folded.fold.pause(begin_us, end_us, min(end_us - begin_us, folds.reconnect_us))
+        if folded.recorder is not None:
+            folded.recorder.drop_steps()
+    return results
+
+
 def _advance_past(folds: Folds, folded: FoldedSubscription[Session], replay: Replay, clock_us: int) -> list[RuleResult]:
     if replay.cursor.is_caught_up:
         clock_us = min(clock_us, folds.clock_us)  # the rules' clock waits for retransmissions after a recovery
-    return folded.fold.advance(clock_us) if folded.fold is not None and folded.fold.due_us <= clock_us else []
+    if folded.fold is None or folded.fold.due_us > clock_us:
+        return []
+    if folded.fold.gateways is not None:
+        folded.fold.gateways.live_us = clock_us + 1
+    return folded.fold.advance(clock_us)
 
 
 def _push_past(folds: Folds, folded: FoldedSubscription[Session], replay: Replay, results: list[RuleResult]) -> None:

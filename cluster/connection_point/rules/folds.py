@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from cluster.conditions.asking import accepted_tree
 from cluster.conditions.parts import buckets_in
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
@@ -49,6 +50,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, RuleResult
 from cluster.folding.skips import REASONS
+from cluster.language.evaluate import evaluate
 from cluster.messages import ValidPublication
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.relay import FoundProgress
@@ -130,7 +132,7 @@ class Folds:
         self._counters = counters
         settings = config.folding
         self.grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
-        self._reconnect_us = 1_000_000 * settings.reconnect_grace_s
+        self.reconnect_us = 1_000_000 * settings.reconnect_grace_s
         self.budgets = FoldBudgets(settings)
         self._limits = self.budgets.limits
         self._private = {PUBLISHER_PREFIX + name: Never(text, payloads) for name, text in settings.private.items()}
@@ -163,6 +165,8 @@ class Folds:
         former = session.folds.get(number)
         if former is not None and former.fold is not None and former.query == query:
             former.filter = filter
+            former.fold.side_messages.set_filter(filter)
+            self.context_changed(session)  # the logged inputs would replay differently with this filter too
             return
         self.close(session, number)
         if query is not None:
@@ -186,6 +190,8 @@ class Folds:
         replay = session.subscriptions.replays.get(number)
         start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
         fold = None if query is None else Fold(query, start_us, self._limits, for_rows, session.context)
+        if fold is not None:
+            fold.side_messages.set_filter(filter)
         if fold is not None and session.is_condition:
             fold.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
@@ -203,7 +209,7 @@ class Folds:
         waiting, retained = former.backlog.take(), former.retained.take()
         self.close(session, former.number)
         folded = self.begin(session, former.number, former.filter, former.query)
-        folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
+        folded.awaits_valid, folded.awaits_state, folded.edits = former.awaits_valid, former.awaits_state, former.edits
         for one in retained:
             if session.permission.admits(one.payload):
                 folded.retained.add(one)
@@ -306,7 +312,7 @@ class Folds:
         now_us = self._clock.time_us
         fold = Fold(folded.fold.query, now_us, self._limits)
         fold.restore(state)
-        fold.pause(begin_us or now_us, now_us, min(now_us - begin_us, self._reconnect_us))
+        fold.pause(begin_us or now_us, now_us, min(now_us - begin_us, self.reconnect_us))
         fold.emitted = folded.fold.emitted + numbers_ahead  # restoring a backup raises the numbers
         return fold.encoded()
 
@@ -460,6 +466,8 @@ class Folds:
         fold = folded.fold
         if fold is None:
             return []
+        if arrival.time_us < folded.edits.recheck_until_us and not evaluate(accepted_tree(folded.filter), attributes):
+            return []  # it was matched before the condition's filter was edited
         if self.away_since_us:
             self._end_pause()
         self._counters["folded"] += 1
@@ -577,7 +585,7 @@ class Folds:
         Devices that retry with exponential backoff can take as long again to reconnect, so `silent` waits for that too.
         """
         begin_us, self.away_since_us = self.away_since_us, 0
-        grace_us = min(self._clock.time_us - begin_us, self._reconnect_us)
+        grace_us = min(self._clock.time_us - begin_us, self.reconnect_us)
         self.store.listens(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self.grace_us
         for folded in self.running():
@@ -595,7 +603,7 @@ class Folds:
             self.active[folded] = None
         if folded.fold.skips.counts:
             self.notices.collect(folded)
-        if folded.fold.timelines and folded.fold.awaited:
+        if (folded.fold.timelines or folded.fold.gateways) and folded.fold.awaited:
             self.forwarders.waiting[folded] = None
         due_us = folded.fold.due_us
         if folded.due_us is None or due_us < folded.due_us:

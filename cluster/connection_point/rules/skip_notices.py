@@ -25,7 +25,7 @@ from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX, publisher_of
 
 LOOK_MS = 500
 FIRST_INTERVAL_MS, LONGEST_INTERVAL_MS = 60_000, 3_600_000
-ROUTINE = ("cleared", "private")
+ROUTINE = ("cleared", "no_reading", "private")
 """The harmless reasons for skipping a reading. They are counted, but the subscriber is not notified."""
 
 
@@ -63,6 +63,7 @@ class SkipNotices:
             if reason not in ROUTINE:
                 notice = folded.notices.setdefault(reason, SkipNotice())
                 notice.count, notice.detail = notice.count + count, detail
+                notice.total += count
                 self._pending[folded] = None
 
     def tick(self) -> None:

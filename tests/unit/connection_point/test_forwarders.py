@@ -22,3 +22,18 @@ async def test_a_connected_publisher_that_cannot_be_asked_holds_no_timer():
         for key, gateway in enumerate((a, b)):
             await gateway.publish({"k": key, "x": 9, "edge.time": taken})
         assert sorted((one.per, one.at) for one in await take(alarms, 2)) == [(0, taken + 1), (1, taken + 1)]
+
+
+@simulated
+async def test_a_report_with_late_waits_for_a_gateway_that_is_away():
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect() as reader:
+        patient, hasty = [await reader.subscribe(show="count()", every=10, late=late) for late in ("1h", "10s")]
+        reading = {"edge.time": time.time()}
+        async with cluster.connect("a") as a:
+            await a.publish(reading)
+            async with cluster.connect("b") as b:
+                await b.publish(reading)
+            assert (await anext(hasty)).attributes == {"count": 2, "missing_gateways": 1}
+            async with cluster.connect("b") as b:
+                await b.publish(reading)
+                assert (await anext(patient)).attributes == {"count": 3}

@@ -175,3 +175,79 @@ def test_any_cuts_give_the_results_of_live_delivery(rule):
             run.wait(1002)
             run.confirm(1000)
         assert summary(late) == summary(live) != []
+
+
+@pytest.mark.parametrize("arrived", [601, 700])
+@pytest.mark.parametrize("when", ["x > 8", "x > 8 silent 1h", "last(x) > 8", "max(x, 1h) > 8 and x > 8"])
+def test_the_backlog_of_a_former_gateway_neither_cancels_nor_ends_an_alarm(when, arrived):
+    run = Run(f"when {when} lasting 10s per k")
+    run.take(600, 600, x=12)
+    run.wait(arrived)
+    run.confirm(arrived - 2)
+    for taken in (0, 50, 500):
+        run.take(arrived, taken, x=4, publisher="former")
+    run.wait(800)
+    run.confirm(790)
+    assert [one.what for one in run.results] == ["entered"]
+    assert run.take(801, 801, x=4) == [("left", 801)]
+
+
+def test_an_old_backlog_does_not_end_silence():
+    run = Run("silent 30s per k")
+    run.take(600, 600)
+    assert run.take(700, 0, publisher="former") == [("silent", 630)]
+
+
+def test_an_old_backlog_can_raise_a_late_alarm_and_end_it():
+    run = Run("when x > 8 silent 1h per k")
+    run.take(600, 600, x=4)
+    for taken, x in ((0, 12), (10, 4)):
+        run.take(700, taken, x=x, publisher="former")
+    assert [(one.what, one.late) for one in run.results] == [("entered", True), ("left", True)]
+
+
+def test_a_report_that_stops_waiting_counts_the_missing_gateways():
+    run = Run("show count() as n every 10s per k late 1m")
+    run.take(1, 1)
+    run.take(2, 2, publisher="cut")
+    assert run.wait(20) + run.confirm(18) + run.wait(71) == []
+    assert run.wait(72) == [("report", 10)]
+    run.take(80, 3, publisher="cut")
+    run.take(100_000, 100_000)  # a day later, the other gateway is no longer awaited
+    run.confirm(100_010)
+    run.wait(100_012)
+    assert [one.values for one in run.results] == [{"n": 2, "missing_gateways": 1}, {"n": 1}]
+
+
+def reports_behind_gateways(rule, seed, cut_share):
+    """Run a report as a connection point does, with four gateways whose cuts end within 50 s, and with migrations."""
+    data, faults = random.Random(seed), random.Random(seed + 1)
+    fold, results = Fold(parse_query(rule), START * SECOND), []
+    outboxes, back = {name: [] for name in "abcd"}, dict.fromkeys("abcd", 0)
+    for now in range(START, START + 250):
+        for name, outbox in outboxes.items():
+            if now == START or (now < START + 150 and data.random() < 0.2):
+                taken = now - data.random() / 2
+                outbox.append({"k": data.choice("xyz"), "x": data.randrange(99), "edge.time": taken, "publisher": name})
+            if now < back[name]:
+                continue
+            while outbox:
+                attributes = outbox.pop(0)
+                results += fold.take(arrival_of(1, now, attributes), attributes, now * SECOND)
+            if name in fold.awaited:
+                results += fold.confirm(name, now * SECOND - GRACE)
+            if now > back[name] + 5 and faults.random() < cut_share:
+                back[name] = now + faults.randrange(50)
+        if faults.random() < cut_share:
+            fold.restore(fold.encoded())
+        if fold.due_us <= now * SECOND - GRACE:
+            results += fold.advance(now * SECOND - GRACE)
+    return [(one.at_us, one.key, one.values) for one in results]
+
+
+@pytest.mark.parametrize("options", ["per k", "within 30s"])
+def test_cuts_shorter_than_late_change_no_report(options):
+    rule = f"show sum(x), count(), first(x), last(x) every 10s {options} late 1m"
+    first = random.SystemRandom().randrange(1 << 32)
+    for seed in range(first, first + 200):
+        assert reports_behind_gateways(rule, seed, 0.05) == reports_behind_gateways(rule, seed, 0) != [], seed

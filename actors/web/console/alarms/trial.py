@@ -1,6 +1,8 @@
 """Runs a condition on the stored past, and reports when it would have raised an alarm for which keys.
 
 A trial is a subscription with `since`, so the cluster's own rule engine runs it, under the permission of the client.
+A rule cannot run backwards. To prefer the newest data, a trial therefore runs it on ever longer periods that end now,
+and reports the longest one that it could finish.
 """
 
 from __future__ import annotations
@@ -8,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import time
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -28,12 +31,15 @@ from cluster.messages.documents import Document
 WORK_S = 15.0
 ALARMS_MAX = 10_000
 """A trial stops after this time, or after this many alarms."""
+FIRST_PERIOD_S = 60.0
+GROWTH_MIN, GROWTH_MAX, MARGIN = 1.5, 16, 0.7
+"""The period grows by a factor in this range, chosen so that the next run needs this share of what the limits allow."""
 KEYS_SHOWN: Final = 30
 KEY_CHARACTERS: Final = 200
 
 
 class Trial:
-    """One run of a condition on the last `period_s` seconds."""
+    """Tries a condition on the last `period_s` seconds."""
 
     def __init__(self, definition: Definition, period_s: float) -> None:
         self._text = subscription_text(replace(definition, past=""))
@@ -46,74 +52,118 @@ class Trial:
         self._usable = " and exists ".join((f"({filter})", *self._needed))
         self._period_s = period_s
         self._notes: dict[str, str] = {}
-        self._spans: dict[object, list[list[float | None]]] = {}
-        """The start and end of each alarm, by key. The end is None while the alarm is active."""
-        self._open: dict[tuple[object, str], list[float | None]] = {}
-        self._alarms = 0
+        self._began_s = time.monotonic()
+        self._shown = _Run(0)
+        """The longest run that has finished, or else the first one."""
+
+    def progress(self) -> Document:
+        """Return how near the trial is to its end, which is the whole period or its time limit."""
+        covered = self._shown.period_s / self._period_s if self._shown.is_complete and self._period_s else 0
+        return {"share": min(max(covered, (time.monotonic() - self._began_s) / WORK_S), 1)}
 
     async def run(self, client: Client) -> Document:
         """Return the alarms of the keys that have the most, with the totals. Raises KittiwakeError."""
-        until_s, is_complete = time.time(), False
+        limit = f"{WORK_S:g} s"
         async with client:
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(WORK_S):
-                    is_complete = await self._read(client)
-            except TimeoutError:
-                self._notes["stop"] = (
-                    f"The trial stopped after {WORK_S:g} s. Choose a shorter period, or fewer readings."
-                )
-        most = heapq.nlargest(KEYS_SHOWN, self._spans.items(), key=lambda item: len(item[1]))
+                    limit = await self._extend(client)
+        run = self._shown
+        if limit:
+            self._notes["stop"] = f"A trial is stopped after {limit}, so this one covers only a part of the period."
+        most = heapq.nlargest(KEYS_SHOWN, run.spans.items(), key=lambda item: len(item[1]))
         return {
             "period_s": self._period_s,
-            "until_s": until_s,
-            "complete": is_complete,
-            "alarms": self._alarms,
-            "keys": len(self._spans),
+            "until_s": run.until_s,
+            "covered": {"from_s": run.until_s - run.period_s, "to_s": run.reached_s},
+            "complete": not limit,
+            "alarms": run.alarms,
+            "keys": len(run.spans),
             "rows": [{"key": _key_text(key), "spans": spans} for key, spans in most],
-            "notes": list(self._notes.values()),
+            "notes": [*self._notes.values(), *run.notes.values()],
         }
 
-    async def _read(self, client: Client) -> bool:
-        """Collect the rule's results, and return whether the end of the period was reached."""
-        async with await self._subscribe(client, self._text) as results:
+    async def _extend(self, client: Client) -> str:
+        """Run the rule on ever longer periods. Return the limit that prevents the whole period, or ""."""
+        stored_s, period_s = await self._stored_s(client), FIRST_PERIOD_S
+        while True:
+            run, began_s = _Run(self._period_s if period_s >= stored_s else period_s), time.monotonic()
+            if not self._shown.is_complete:
+                self._shown = run
+            await self._read(client, run)
+            if not run.is_complete:
+                return f"{ALARMS_MAX:,} alarms"
+            self._shown, now_s = run, time.monotonic()
+            if period_s >= stored_s:
+                return ""
+            by_time = (self._began_s + WORK_S - now_s) / max(now_s - began_s, 0.001)
+            by_alarms = ALARMS_MAX / max(run.alarms, 1)
+            # Even a run that is unlikely to fit is tried, because older data may be sparser, and a failure is harmless.
+            period_s *= min(max(MARGIN * min(by_time, by_alarms), GROWTH_MIN), GROWTH_MAX)
+
+    async def _stored_s(self, client: Client) -> float:
+        """Return the age of the period's oldest usable reading, or the whole period if the search takes too long."""
+        with suppress(TimeoutError):
+            async with (
+                asyncio.timeout(WORK_S / 3),
+                await self._subscribe(client, self._usable, self._period_s) as readings,
+            ):
+                if oldest := await readings.take(1):
+                    return min(time.time() - oldest[0].time, self._period_s)
+                # A misspelt attribute must not look like a quiet week.
+                having = "".join(f" and has {name}" for name in self._needed)
+                self._notes["empty"] = f"No reading of this period matches the filter{having}. Check the names."
+                return 0
+        return self._period_s
+
+    async def _read(self, client: Client, run: _Run) -> None:
+        """Collect the rule's results, up to ALARMS_MAX alarms."""
+        async with await self._subscribe(client, self._text, run.period_s) as results:
             while notifications := await results.take():
                 async for one in in_turns(notifications):
-                    if one.what in STARTS and self._alarms >= ALARMS_MAX:
-                        self._notes["stop"] = f"The trial stopped after {ALARMS_MAX:,} alarms."
-                        return False
-                    self._add(one)
+                    if one.what in STARTS and run.alarms >= ALARMS_MAX:
+                        return
+                    run.add(one)
+                    run.reached_s = min(max(run.reached_s, one.time), run.until_s)
             for reason in results.skipped:
-                self._notes[reason] = f"The rule skipped readings: {REASONS.get(reason, reason)}."
-        if not self._alarms:  # a misspelt attribute must not look like a quiet week
-            async with await self._subscribe(client, self._usable) as readings:
-                if not await readings.take(1):
-                    having = "".join(f" and has {name}" for name in self._needed)
-                    self._notes["empty"] = f"No reading of this period matches the filter{having}. Check the names."
-        return True
+                run.notes[reason] = f"The rule skipped readings: {REASONS.get(reason, reason)}."
+        run.is_complete, run.reached_s = True, run.until_s
 
-    async def _subscribe(self, client: Client, text: str) -> Subscription:
+    async def _subscribe(self, client: Client, text: str, period_s: float) -> Subscription:
         try:
-            return await client.subscribe(
-                text, since=self._period_s, before="now", partial="gap" in self._notes, wakes=False
-            )
+            return await client.subscribe(text, since=period_s, before="now", partial="gap" in self._notes, wakes=False)
         except RefusedError as error:
             if error.code != "incomplete" or "gap" in self._notes:
                 raise
             self._notes["gap"] = f"Alarms may be missing: {error.reason}."
-            return await self._subscribe(client, text)
+            return await self._subscribe(client, text, period_s)
 
-    def _add(self, result: Notification) -> None:
+
+class _Run:
+    """The alarms of one run of the rule on the last `period_s` seconds."""
+
+    def __init__(self, period_s: float) -> None:
+        self.period_s, self.until_s = period_s, time.time()
+        self.reached_s = self.until_s - period_s
+        self.is_complete = False
+        self.notes: dict[str, str] = {}
+        self.spans: dict[object, list[list[float | None]]] = {}
+        """The start and end of each alarm, by key. The end is None while the alarm is active."""
+        self._open: dict[tuple[object, str], list[float | None]] = {}
+        self.alarms = 0
+
+    def add(self, result: Notification) -> None:
         what, key = result.what, result.per
         if what in STARTS:
             span = self._open[key, STARTS[what]] = [result.at, None]
-            self._spans.setdefault(key, []).append(span)
-            self._alarms += 1
+            self.spans.setdefault(key, []).append(span)
+            self.alarms += 1
         elif what in ENDS and (key, ENDS[what]) in self._open:
             self._open.pop((key, ENDS[what]))[1] = result.at
         elif what == "restarted":  # after a lost connection, the rule runs on the whole period again
-            self._spans, self._open, self._alarms = {}, {}, 0
+            self.spans, self._open, self.alarms = {}, {}, 0
         elif what in ("full", "ended"):
-            self._notes["limit"] = f"Alarms may be missing: {result.attributes.get('reason', 'the rule has ended')}."
+            self.notes["limit"] = f"Alarms may be missing: {result.attributes.get('reason', 'the rule has ended')}."
 
 
 def _key_text(key: object) -> str:

@@ -124,4 +124,6 @@ async def test_options_without_a_rule_are_refused_and_a_rule_that_is_never_true_
         with caplog.at_level(logging.WARNING, "kittiwake"):
             for shared in (False, True):
                 await client.subscribe(when="temp - last(temp) > 5", per="k", shared=shared)
+                await client.subscribe(when="temp > told(temp)", per="k", shared=shared)
+        assert caplog.text.count("told() has no value") == 2
         assert caplog.text.count("previous(temp) is the value before it") == 2
