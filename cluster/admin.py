@@ -8,12 +8,14 @@ async with launch(config) as broker:
 from __future__ import annotations
 
 import asyncio
+import secrets
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, cast
 
 import msgspec
 
-from cluster.errors import KittiwakeError
+from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
 from cluster.messages.documents import (
@@ -29,6 +31,7 @@ from cluster.messages.documents import (
     WhyFacts,
 )
 from cluster.messages.ids import subscription_id
+from cluster.mutes import CACHED_S, Mute, MuteState
 from cluster.verdict import judged
 
 POLL_S = 0.05
@@ -375,6 +378,45 @@ class Admin:
         """
         return await self._request("sinks", {"report": report})
 
+    async def _retry_sink(self, name: str) -> None:
+        """Make a sink that waits after a failure try again now."""
+        await self._request("retry_sink", {"name": name})
+
+    async def mute(
+        self,
+        condition: str = "",
+        device: Mapping[str, bool | int | float | str] | None = None,
+        *,
+        until_s: float,
+        by: str = "",
+        note: str = "",
+        scope: str = "all",
+    ) -> Mute:
+        """Keep new alarms from the sinks that notify people. Those still active are sent when the mute ends.
+
+        Args:
+            condition: The condition's name, or "" for all conditions.
+            device: The attribute values that identify a device, such as `{"truck": "T7"}`, or None for all devices.
+            until_s: When the mute ends, in Unix seconds.
+            scope: Identifies a restricted user's permission. Only the console sets it.
+        """
+        mute = Mute(secrets.token_hex(6), condition, dict(device or {}), until_s, by, note, scope, time.time())
+        await self._mute_state(add=mute)
+        await asyncio.sleep(CACHED_S)
+        return mute
+
+    async def unmute(self, id: str) -> None:
+        """End the mute with this `Mute.id` now."""
+        await self._mute_state(remove=id)
+
+    async def mutes(self) -> list[Mute]:
+        """Return the mutes that have not ended, oldest first."""
+        return [one for one in (await self._mute_state()).mutes if one.until_s > time.time()]
+
+    async def _mute_state(self, **request: object) -> MuteState:
+        """Send the fields of a `MuteRequest`."""
+        return msgspec.convert(await self._request("mutes", request), MuteState)
+
     async def _report_pipeline(self, report: Document) -> Document:
         """Send the pipeline's status to the coordinator. The reply's `reloaded_tables` has any reloaded settings."""
         return await self._request("pipeline", report)
@@ -421,13 +463,25 @@ class Admin:
         found: list[Document] = (await self._request("conditions", {}))["conditions"]
         return found
 
-    async def define(self, name: str, text: str, *, of: str | Sequence[str] = (), replace: bool = False) -> Document:
+    async def define(
+        self,
+        name: str,
+        text: str,
+        *,
+        of: str | Sequence[str] = (),
+        replace: bool = False,
+        severity: str | None = None,
+        if_revision: str | None = None,
+    ) -> Document:
         """Define a condition with access to all readings, and return it once it is running.
 
         `text` is a filter followed by `then` and a rule. The other arguments are as in `Client.define`.
         """
         action, sources = "replace" if replace else "define", [of] if isinstance(of, str) else list(of)
-        found = await self._change_condition({"action": action, "name": name, "text": text, "of": sources})
+        given = {"name": name, "text": text, "of": sources, "severity": severity, "if_revision": if_revision}
+        found = await self._change_condition(
+            {"action": action} | {key: one for key, one in given.items() if one is not None}
+        )
         if found is None or found["state"] != "running":
             raise KittiwakeError(f"{name} does not run: {'it was removed' if found is None else found['reason']}")
         return found
@@ -483,7 +537,7 @@ class Admin:
         answer = await self._ask(OperatorRequest(command, msgspec.json.encode(arguments)))
         assert isinstance(answer, Answer), f"{type(answer).__name__} instead of an Answer"
         if answer.error:
-            raise KittiwakeError(answer.error)
+            raise RefusedError(answer.error, code=answer.code) if answer.code else KittiwakeError(answer.error)
         document: Document = msgspec.json.decode(answer.document)
         return document
 

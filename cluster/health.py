@@ -318,7 +318,18 @@ def faults_in(status: Mapping[str, Any]) -> list[Fault]:
 
 def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
     """Return the warnings that accompany the verdict in a status document."""
-    return limit_findings(status, are_faults=False)
+    return limit_findings(status, are_faults=False) + _skip_warnings(status)
+
+
+def _skip_warnings(status: Mapping[str, Any]) -> list[Fault]:
+    from cluster.conditions.skipped import skipped_by_condition  # most commands need no filter parser
+
+    advice = "compare its rule with the attributes of the readings; the log has an example"
+    return [
+        Fault("condition", name, "problem", f"condition {name} has skipped every reading: {one.reason}", advice)
+        for name, one in skipped_by_condition(row.get("counters", {}) for row in status.get("members", [])).items()
+        if one.are_all
+    ]
 
 
 def verdict_lines(faults: Sequence[Fault], warnings: Sequence[Fault] = ()) -> list[str]:

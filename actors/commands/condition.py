@@ -17,6 +17,7 @@ from actors.commands.running import run
 from actors.text_table import table
 from cluster.errors import KittiwakeError
 from cluster.folding.hints import subscription_hints
+from cluster.wire.results import SEVERITIES
 
 if TYPE_CHECKING:
     from cluster.admin import Admin
@@ -50,16 +51,19 @@ def condition() -> None:
 @click.argument("name")
 @click.argument("filter", callback=expand_area_files)
 @click.option("--of", "sources", multiple=True, metavar="NAME", help="Use this condition's results as the input.")
-@click.option("--replace", is_flag=True, help="Replace a different condition of this name; its state is discarded.")
+@click.option("--replace", is_flag=True, help="Replace a different condition of this name. An alarm keeps its state.")
+@click.option("--severity", type=click.Choice(SEVERITIES), help="How serious its alarms are. Default: unchanged.")
 @cluster_option
-def define(name: str, filter: str, sources: tuple[str, ...], replace: bool, config_path: str | None) -> None:
+def define(
+    name: str, filter: str, sources: tuple[str, ...], replace: bool, severity: str | None, config_path: str | None
+) -> None:
     """Define the condition NAME. FILTER must have a rule after `then`. Repeating a definition has no effect.
 
     \b
     kittiwake condition define centre 'district == 1 then show mean(no2) as no2 within 30m every 15m'
     kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
     """
-    found = _ask(config_path, lambda admin: admin.define(name, filter, of=sources, replace=replace))
+    found = _ask(config_path, lambda admin: admin.define(name, filter, of=sources, replace=replace, severity=severity))
     known = None
     with contextlib.suppress(KittiwakeError):  # the condition is defined, so the command must not fail any more
         known = [one["name"] for one in _ask(config_path, lambda admin: admin.conditions())]
@@ -86,6 +90,12 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
     columns = "name", "state", "kind", "user", "of", "runs_on", "text"
     rows += [tuple(_cell((one | {"runs_on": _runs_on(one)})[key]) for key in columns) for one in found]
     click.echo(table(rows) if found else "no condition is defined")
+    for one in found:
+        if one.get("skipped"):
+            click.echo(
+                f"warning: {one['name']} has skipped {one['skipped']:,} of its readings: {one['skipped_reason']}",
+                err=True,
+            )
 
 
 @condition.command(short_help="Show one condition, and why it does not run.")

@@ -41,7 +41,7 @@ from cluster.connection_point.durable.state import decode_deliveries, decode_sta
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 from cluster.helpers.files import Stamp, stamp_of, sync_folder
 
-FORMAT = 8
+FORMAT = 9
 """The version of the session database's format. Files of all earlier versions can still be opened."""
 
 _OPEN = """

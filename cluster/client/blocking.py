@@ -323,10 +323,16 @@ class BlockingClient:
         *,
         of: str | Iterable[str] = (),
         replace: bool = False,
+        severity: str | None = None,
+        if_revision: str | None = None,
         **rule: Unpack[AnyRuleKeywords],
     ) -> DefinedCondition:
         """Define a named rule that the cluster runs; see `Client.define`."""
-        return self._thread.run(self._client.define(name, filter, of=of, replace=replace, **rule))
+        return self._thread.run(
+            self._client.define(
+                name, filter, of=of, replace=replace, severity=severity, if_revision=if_revision, **rule
+            )
+        )
 
     def undefine(self, name: str) -> None:
         """Remove a condition (a named rule that the cluster runs); see `Client.undefine`."""

@@ -30,6 +30,8 @@ class DefiningClient:
         *,
         of: str | Iterable[str] = (),
         replace: bool = False,
+        severity: str | None = None,
+        if_revision: str | None = None,
         **rule: Unpack[AnyRuleKeywords],
     ) -> DefinedCondition:
         """Define a condition: a named rule that the cluster runs until `undefine`, publishing its results.
@@ -42,7 +44,9 @@ class DefiningClient:
             name: The condition's name.
             filter: Selects the input, as in `subscribe`.
             of: The names of conditions whose results are the input, instead of readings.
-            replace: Whether to replace a different condition with this name, discarding its state.
+            replace: Whether to replace a different condition with this name. An edited alarm keeps its state.
+            severity: "info", "warning", "critical", or "" for none. By default, an existing severity stays.
+            if_revision: Refuse the change, with the code "changed", unless the condition still has this `revision`.
             **rule: The rule keywords, as in `subscribe`.
 
         Returns:
@@ -54,7 +58,15 @@ class DefiningClient:
             ConnectionLostError: The client has ended.
         """
         sources = [of] if isinstance(of, str) else list(of)
-        frame = Define(0, "replace" if replace else "define", name, filter_text(filter, rule), sources)
+        frame = Define(
+            0,
+            "replace" if replace else "define",
+            name,
+            filter_text(filter, rule),
+            sources,
+            severity=severity,
+            if_revision=if_revision,
+        )
         return (await self._ask_conditions(frame))[0]
 
     async def undefine(self, name: str) -> None:
@@ -104,6 +116,8 @@ class DefiningClient:
         welcome = self._channel.protocol.welcome
         if welcome is not None and not welcome.defines:
             raise RefusedError("this cluster is too old for defined conditions", code="unknown")
+        if welcome is not None and not welcome.revises and (frame.severity or frame.if_revision):
+            raise RefusedError("this cluster is too old for severity and if_revision", code="unknown")
         request = await self._channel.call(self._channel.protocol.requests.define(frame))
         return request.conditions
 

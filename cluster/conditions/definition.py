@@ -43,6 +43,7 @@ from cluster.wire.results import (
     NAME_ATTRIBUTE,
     PER_SEPARATOR,
     SCOPE_ATTRIBUTE,
+    SEVERITIES,
     SHARED_ATTRIBUTE,
     SHARED_PREFIX,
     reserved_names,
@@ -134,6 +135,10 @@ def check_request(frame: Define) -> None:
         for name in (frame.name, *frame.of):
             _check_name(name)
     _check_text(frame.filter)
+    if frame.severity not in (None, "", *SEVERITIES):
+        raise RefusedError(f"a severity is one of {', '.join(SEVERITIES)}", code="severity")
+    if frame.if_revision is not None and (type(frame.if_revision) is not str or len(frame.if_revision) > NAME_BYTES):
+        raise RefusedError("if_revision must be the `revision` of a listed condition", code="changed")
 
 
 def check_device(device: Mapping[str, object]) -> None:

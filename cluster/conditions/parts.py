@@ -73,4 +73,6 @@ def _why_undivided(rule: str) -> str:
     query = parse_query(rule, WIDEST_LIMITS)
     if query.per is None or not query.per.parts:
         return "it needs all keys"
+    if query.waits_for_gateways:
+        return "it waits for gateways"
     return "" if query.lifetime is None else "it has a lifetime"  # its one `ended` result must follow all others

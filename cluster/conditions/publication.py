@@ -9,7 +9,7 @@ Results are retained so that a new subscriber learns the current state:
     retired         replaces the retained result that its attribute `state` names
     others          the latest per key
 
-Results for keys that the rule can evict expire after `folding.forget_s`, so that abandoned keys do not accumulate.
+Results other than active alarms expire after `folding.forget_s`, so that abandoned keys do not accumulate.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from cluster.wire.results import (
     KEY_PREFIX,
     NOTE_ATTRIBUTE,
     PER_ATTRIBUTE,
+    SEVERITY_ATTRIBUTE,
     STATE_NOTICES,
     fact_attributes,
     per_text,
@@ -81,7 +82,7 @@ class ResultWriter:
         self._per = sorted(per_attributes(definition))
         # A status notice has no key, so it reaches the users of every key. Leave out attributes that the definer's
         # permission restricts, or the notice would reveal one tenant's condition to the others.
-        self._notice_per = [name for name in self._per if name not in _restricted_attributes(definition.receives)]
+        self._notice_per = [name for name in self._per if name not in restricted_attributes(definition.receives)]
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
         """Convert a rule's result to a publication.
@@ -96,6 +97,8 @@ class ResultWriter:
             take_content(own)  # otherwise MQTT subscribers would get the sensor's raw payload instead of the result
             own = keyed | own
         added = fact_attributes(self._definition.name, self._scope, facts)
+        if self._definition.severity:
+            added[SEVERITY_ATTRIBUTE] = self._definition.severity
         if self._per:
             added[PER_ATTRIBUTE] = ""
         kept = ((name, value) for name, value in own.items() if name not in self._reserved)
@@ -135,7 +138,7 @@ class ResultWriter:
         query = self._query
         if facts.what in (*STATE_NOTICES, "forgotten"):
             return 0
-        if facts.what == "entered" or (facts.what == "silent" and query.expect is not None):
+        if facts.what in ("entered", "silent"):
             return UNTIL_UNPUBLISHED
         valid_for_ms = self._limits.forget_ms
         if query.top is not None and isinstance(query.within, int) and facts.what in ("reading", "left"):
@@ -178,6 +181,6 @@ def ending_of(retained: bytes, note: str, now_us: int, attributes_max: int) -> b
     return _encode(own)
 
 
-def _restricted_attributes(receives: str) -> frozenset[str]:
+def restricted_attributes(receives: str) -> frozenset[str]:
     """Return the attributes that a receive permission (`all`, `none` or a filter) tests."""
     return frozenset() if receives in (UNRESTRICTED, "none") else attributes_of(tree_of_text(receives, WIDEST_LIMITS))

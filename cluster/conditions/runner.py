@@ -15,6 +15,7 @@ Each result is published exactly once:
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -81,7 +82,10 @@ class ConditionRunner:
         self.is_held = False
         """Whether results must wait for those of another part of the condition. Call `publish` when that ends."""
         self._text = subscription_text(definition)
-        self._writer = ResultWriter(definition, limits)
+        self._receives_at: Callable[[int], str] | None = None
+        """For an edited condition: returns the permission under which the result with a given number was computed."""
+        self._limits = limits
+        self._writers = {definition.receives: ResultWriter(definition, limits)}
         self._frame_results = min(frame_results, FRAME_RESULTS)
         self._waiting: deque[QueuedResult] = deque()
         self._in_flight: deque[QueuedResult] = deque()
@@ -94,6 +98,19 @@ class ConditionRunner:
         """The number of the oldest result that has not been acknowledged, or None."""
         queue = self._in_flight or self._waiting
         return queue[0].number if queue else None
+
+    def use(self, definition: Definition, receives_at: Callable[[int], str]) -> None:
+        """Follow an edit of the condition."""
+        self._receives_at = receives_at
+        if definition is not self.definition:
+            self.definition, self._writers = definition, {}
+
+    def _writer_of(self, number: int) -> ResultWriter:
+        receives = self.definition.receives if self._receives_at is None else self._receives_at(number)
+        if receives not in self._writers:
+            definition = msgspec.structs.replace(self.definition, receives=receives)
+            self._writers[receives] = ResultWriter(definition, self._limits)
+        return self._writers[receives]
 
     def receive(self, frame: frames.ServerFrame, now_us: int) -> list[frames.ClientFrame]:
         """Handle a frame from the connection point, and return the frames to send in reply."""
@@ -139,7 +156,7 @@ class ConditionRunner:
                 return
             if not facts.number:
                 continue  # "ended" is repeated on every connection, and the original result is still queued
-            publication = self._writer.write(facts, payload, frame.runs[run][2], now_us)
+            publication = self._writer_of(facts.number).write(facts, payload, frame.runs[run][2], now_us)
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
             self._waiting.append(QueuedResult(facts.number, position, publication, failure))
 

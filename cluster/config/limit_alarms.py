@@ -29,6 +29,7 @@ class LimitAlarm(Settings, frozen=True):
     """The attributes that identify a device; by default `web.readings.station`."""
     lasting: str | None = None
     ended_for: str | None = None
+    severity: str | None = None
 
 
 def with_limit_alarms(document: dict[str, Any], names: list[str], folder: Path, lines: Lines) -> dict[str, Any]:
@@ -50,7 +51,8 @@ def with_limit_alarms(document: dict[str, Any], names: list[str], folder: Path, 
         times = {"lasting": alarm.lasting, "ended_for": alarm.ended_for}
         options = "".join(f" {option} {time}" for option, time in times.items() if time is not None)
         key = ", ".join(map(name_text, [per] if isinstance(per, str) else per))
-        conditions[name] = f"{name_text(family[0].quantity)} is number then when {_outside(family)}{options} per {key}"
+        text = f"{name_text(family[0].quantity)} is number then when {_outside(family)}{options} per {key}"
+        conditions[name] = text if alarm.severity is None else {"filter": text, "severity": alarm.severity}
     return document | {"conditions": conditions}
 
 

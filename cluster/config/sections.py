@@ -295,14 +295,16 @@ class FoldingSettings(Settings, frozen=True):
 
 
 class ChainedCondition(Settings, frozen=True):
-    """A named rule (condition) that takes the results of other named rules as its input.
+    """A named rule (condition) with a severity, or with the results of other named rules as its input.
 
     filter: The filter, followed by `then` and a rule.
     of: The names of the input conditions.
+    severity: How serious the alarms of this condition are.
     """
 
     filter: str
     of: str | list[str] = []
+    severity: Literal["info", "warning", "critical"] | None = None
 
 
 class ValidSettings(Settings, frozen=True):
@@ -493,7 +495,7 @@ class Config(Settings, frozen=True):
     pipeline: Loads the readings into Delta Lake tables with Spark: `{to: FOLDER}`. It makes `output.all` default to
     true. Without `output.path`, the output is written to `output`, and kept for 7 days or up to 8 GiB.
     device_key: The attribute that names a device, or a list of them, such as `[customer, station]`. It is the default
-    `key` of the pipeline's tables.
+    `key` of the pipeline's tables. The map and the console use it unless `web.readings.station` is another attribute.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -525,6 +527,13 @@ class Config(Settings, frozen=True):
     processes: ProcessSettings = ProcessSettings()
     rebalancing: RebalancingSettings = RebalancingSettings()
     device_key: DeviceKey | None = None
+
+    @property
+    def device_keys(self) -> tuple[str, ...]:
+        """The attributes that name a device on the map and in the console."""
+        station = self.web.readings.station
+        keys = (self.device_key,) if isinstance(self.device_key, str) else self.device_key
+        return keys if keys and station in ("station", *keys) else (station,)
 
     @property
     def starts_shared(self) -> bool:
@@ -566,9 +575,9 @@ class Config(Settings, frozen=True):
         from cluster.conditions.definition import read_definition  # most commands need no filter parser
 
         given = self.conditions[name]
-        text, of = (given, []) if isinstance(given, str) else (given.filter, given.of)
+        text, of, severity = (given, [], None) if isinstance(given, str) else (given.filter, given.of, given.severity)
         definition = read_definition(name, text, [of] if isinstance(of, str) else of, self.filter_limits)
-        return msgspec.structs.replace(definition, kind="configured")
+        return msgspec.structs.replace(definition, kind="configured", severity=severity or "")
 
     @property
     def directory(self) -> Path:

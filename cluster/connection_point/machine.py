@@ -30,6 +30,7 @@ from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.connection_point.records import Connection
 from cluster.connection_point.reloading import Reloading, with_own_limits
+from cluster.connection_point.rules.conditions.edits import ConditionEdits
 from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
@@ -139,6 +140,7 @@ class ConnectionPoint:
             ),
             self._may_end_alarms,
             parts.divisions,
+            ConditionEdits(config.filter_limits, parts.clock, parts.folds, parts.changes, parts.session_sender.moves),
         )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(

@@ -15,8 +15,9 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from cluster.conditions.definition import check_device, read_definition
+from cluster.conditions.definition import check_device, check_request, read_definition
 from cluster.conditions.parts import part_id, part_ids, parts_of, why_undivided
+from cluster.conditions.skipped import skipped_by_condition
 from cluster.config import Config
 from cluster.coordinator.definitions import DefinitionList
 from cluster.coordinator.divisions import DivisionPlanner
@@ -39,6 +40,7 @@ from cluster.messages import (
     StartCondition,
 )
 from cluster.messages.conditions import Device, DeviceRetired, PartReport
+from cluster.wire.frames import Define
 
 START_AGAIN_MS = 500
 
@@ -50,6 +52,8 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     name: str = ""
     text: str = ""
     of: list[str] = []
+    severity: str | None = None
+    if_revision: str | None = None
     device: Device = {}
     retirement: int = 0
     """The id of an earlier request to delete a device's state (`retire`), to poll for its result.
@@ -106,10 +110,13 @@ class ConditionKeeper:
         self._list.configure()
         self._advance()
 
-    def users_changed(self) -> None:
-        """Apply changed user permissions to the conditions."""
+    def users_changed(self) -> dict[str, str]:
+        """Apply changed user permissions to the conditions. Return the new state of those that stop, by name."""
+        before, after = dict(self._list.by_name), self._list.by_name
         self._list.follow_users()
         self._distribute()
+        stopped = {name: one.state for name, one in after.items() if one.is_stopped and one != before[name]}
+        return stopped | {name: "removed" for name in before if name not in after}
 
     def take(
         self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce | DeviceRetired | PartReport
@@ -136,7 +143,9 @@ class ConditionKeeper:
 
     def _requested(self, peer: Peer, request: ConditionRequest) -> None:
         if request.action == "list":
-            self._send(peer, ConditionAnswer(request.number, self._list.listed(request.definition)))
+            self._send(
+                peer, ConditionAnswer(request.number, self._list.listed(request.definition), skipped=self._skipped())
+            )
             return
         if request.action == "retire":
             self._retire(peer, request)
@@ -144,7 +153,7 @@ class ConditionKeeper:
         self._renewed_ms.pop(request.definition.name, None)  # the next tick restarts the lease
         if request.action == "renew" and request.definition.kind != "shared":
             return
-        removed = self._change(request.action, request.definition)
+        removed = self._change(request, request.definition)
         if request.number:
             incarnation, version = self._shared.records[peer].incarnation, self._shared.stored.conditions_version
             self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed))
@@ -169,11 +178,13 @@ class ConditionKeeper:
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
 
-    def _change(self, action: str, definition: Definition) -> list[Definition]:
+    def _change(self, asked: ConditionRequest | ConditionsCommand, definition: Definition) -> list[Definition]:
         """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
-        if action == "remove":
+        if asked.action == "remove":
             return self._list.remove(definition)
-        self._list.define(definition, replaces=action == "replace")
+        self._list.define(
+            definition, replaces=asked.action == "replace", severity=asked.severity, if_revision=asked.if_revision
+        )
         return []
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
@@ -182,24 +193,34 @@ class ConditionKeeper:
         if command.action == "retire":
             return self._retire_for_operator(command)
         if command.action == "remove":
-            if not self._change(command.action, Definition(command.name)):
+            if not self._change(command, Definition(command.name)):
                 raise RefusedError(f"there is no condition {command.name!r}", code="unknown")
         elif command.action != "list":
-            self._change(command.action, read_definition(command.name, command.text, command.of, self._limits))
+            check_request(Define(0, "define", command.name, severity=command.severity))
+            self._change(command, read_definition(command.name, command.text, command.of, self._limits))
         self._advance()
+        skipped = self._skipped()
         return {
-            "conditions": [self._described(one) for _, one in sorted(self._list.by_name.items())],
+            "conditions": [
+                self._described(one, *skipped.get(one.name, (0, ""))) for _, one in sorted(self._list.by_name.items())
+            ],
             "version": self._distributed,
             "in_force": self._version_in_force(),
         }
 
-    def _described(self, one: Definition) -> dict[str, Any]:
+    def _skipped(self) -> dict[str, tuple[int, str]]:
+        found = skipped_by_condition(one.counters for one in self._shared.records.values())
+        return {name: (one.readings, one.reason) for name, one in found.items()}
+
+    def _described(self, one: Definition, skipped: int, skipped_reason: str) -> dict[str, Any]:
         shares: dict[int, int] = {}
         for number, buckets in [(part.number, part.buckets.bit_count()) for part in parts_of(one)]:
             for slot in self._shared.sessions.kept_at(part_id(one.name, number))[-1:] if buckets else ():
                 shares[slot] = shares.get(slot, 0) + buckets
         fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
-        return {field: getattr(one, field) for field in fields} | {
+        return {field: getattr(one, field) for field in (*fields, "severity", "revision")} | {
+            "skipped": skipped,
+            "skipped_reason": skipped_reason,
             "connection_point": next(iter(shares), None),
             "spread": [{"connection_point": slot, "share": shares[slot] / BUCKETS} for slot in sorted(shares)],
             "undivided": self._why_undivided(one) if len(shares) == 1 else "",

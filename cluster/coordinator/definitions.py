@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from cluster.conditions.asking import accepted_tree
 from cluster.conditions.chains import check_sources
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
+from cluster.folding.carrying import can_carry
+from cluster.folding.expression import is_stateful
+from cluster.folding.needs import value_needs
+from cluster.folding.query_parser import parse_query
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.tree import attributes_of
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState, PartReport
 from cluster.quota import may_take
@@ -27,8 +34,10 @@ class DefinitionList:
         self._users = 0, UsersDocument()
         self.by_name = stored.conditions
 
-    def define(self, wanted: Definition, *, replaces: bool) -> None:
-        """Add a condition. An identical existing condition keeps its state. Raises RefusedError."""
+    def define(
+        self, wanted: Definition, *, replaces: bool, severity: str | None = None, if_revision: str | None = None
+    ) -> None:
+        """Add or edit a condition. A `severity` of None keeps the present one. Raises RefusedError."""
         permission = self._asker(wanted)
         if wanted.kind != "shared":
             permission.check_defines(wanted.name)
@@ -36,7 +45,15 @@ class DefinitionList:
             is_guest = users is not None and wanted.user not in users.users
             wanted = replace(wanted, receives=permission.receives, role=wanted.role if is_guest else "")
         former = self.by_name.get(wanted.name)
-        if former is not None and _is_same(former, wanted):
+        if severity is None:
+            severity = "" if former is None else former.severity
+        wanted = replace(wanted, severity=severity)
+        # A request that is repeated after a failover finds its own revision.
+        if if_revision is not None and (former is None or former.revision not in (if_revision, wanted.revision)):
+            raise RefusedError(f"{wanted.name!r} was changed or removed since you read it", code="changed")
+        if former is not None and wanted.kind != "shared" and wanted.user and permission.defines == "all":
+            wanted = _with_owner(wanted, former)
+        if former is not None and _is_same(former, wanted) and former.severity == severity:
             if former.is_stopped:
                 self._begin(former if former.kind == "configured" else wanted)
             return
@@ -46,13 +63,14 @@ class DefinitionList:
             _check_not_configured(former)
             if not replaces:
                 how = "under another permission" if former.receives != wanted.receives else f"as {former.text!r}"
+                how = "with another severity" if _is_same(former, wanted) else how
                 raise RefusedError(f"{wanted.name!r} is already defined, {how}; replace or remove it", code="exists")
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
             check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
-        if permission.identity:
+        if permission.identity and wanted.user == permission.user:
             self._stored.definers.setdefault(permission.user, permission.identity)
-        self._begin(wanted)
+        self._edit(wanted)
 
     def remove(self, asked: Definition) -> list[Definition]:
         """Remove the named condition, and return it in a list (empty if it did not exist). Raises RefusedError."""
@@ -112,13 +130,26 @@ class DefinitionList:
                 self.discard(former.name)
         for name in self.config.conditions:
             wanted, known = self.config.definition(name), self.by_name.get(name)
-            if known is None or not _is_same(known, wanted) or known.is_stopped:
+            if known is None or known.is_stopped or self._could_reveal(known, wanted):
                 self._begin(wanted)
-            elif known.kind != "configured":
-                self._put(replace(known, kind="configured", user="", role=""))
+            elif (known.kind, known.revision) != (wanted.kind, wanted.revision):
+                self._edit(wanted)
+
+    def _could_reveal(self, former: Definition, wanted: Definition) -> bool:
+        """Return whether an edge must discard a condition's state, because it may come from private input.
+
+        The uplink checks all results of a generation by its latest definition (`uplink/privacy/results.py`).
+        """
+        if not self.config.valid.forwarded:
+            return False
+        if (former.filter, former.of) != (wanted.filter, wanted.of) and (
+            wanted.of or wanted.name in self.config.folding.private
+        ):
+            return True
+        return not _attributes_read(former) <= _attributes_read(wanted)
 
     def follow_users(self) -> None:
-        """Restart, pause or remove each condition whose owner's permissions have changed."""
+        """Edit, pause or remove each condition whose owner's permissions have changed."""
         definers, self._stored.definers = self._stored.definers, {}
         for one in [one for one in self.by_name.values() if one.user and one.kind == "defined"]:
             permission, users, identity = self._permission(one), self._document(), definers.get(one.user, "")
@@ -132,7 +163,7 @@ class DefinitionList:
                 if one.state != "paused":
                     self._begin(one, "paused", f"user {one.user!r} is disabled, or its role does not allow this")
             elif one.state == "paused" or one.receives != permission.receives:
-                self._begin(replace(one, receives=permission.receives))
+                self._edit(replace(one, receives=permission.receives))
 
     def reported(self, report: ConditionReport) -> None:
         """Update a condition's state from a connection point's report."""
@@ -162,6 +193,15 @@ class DefinitionList:
         del self.by_name[name]
         self._stored.conditions_version += 1
 
+    def _edit(self, wanted: Definition) -> None:
+        """Store a definition. A running condition keeps its generation, and so its state, if that state still fits."""
+        former = self.by_name.get(wanted.name)
+        if former is None or former.state != "running" or not _keeps_state(former, wanted):
+            self._begin(wanted)
+            return
+        kept = {name: getattr(former, name) for name in ("generation", "restarted", "state", "parts")}
+        self._put(replace(wanted, first_receives=former.first_receives or former.receives, **kept))
+
     def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
         """Store a new version of a condition.
 
@@ -170,7 +210,8 @@ class DefinitionList:
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.state == "running")
         generation = self._stored.conditions_version + 1
-        self._put(replace(definition, generation=generation, restarted=restarted, state=state, reason=reason, parts=()))
+        definition = replace(definition, parts=(), first_receives="")
+        self._put(replace(definition, generation=generation, restarted=restarted, state=state, reason=reason))
 
     def _put(self, definition: Definition) -> None:
         self.by_name[definition.name] = definition
@@ -204,6 +245,32 @@ class DefinitionList:
 
 def _is_same(one: Definition, other: Definition) -> bool:
     return (one.text, one.of, one.receives) == (other.text, other.of, other.receives)
+
+
+def _keeps_state(former: Definition, wanted: Definition) -> bool:
+    if _is_same(former, wanted):
+        return True
+    old, new = (parse_query(one.rule, WIDEST_LIMITS) for one in (former, wanted))
+    # `since` and a new `warm` ask for the stored publications, and so does a `warm` that may find more than the state
+    # has. Only `silent` keeps the newest reading of every key.
+    is_warm = wanted.past.startswith("warm") and (wanted.past, wanted.filter) == (former.past, former.filter)
+    if wanted.past and not (is_warm and old.silent and not is_stateful(new.when, new.until)):
+        return False
+    return bool(former.of) == bool(wanted.of) and can_carry(old, new)
+
+
+def _attributes_read(one: Definition) -> frozenset[str]:
+    return attributes_of(accepted_tree(one.filter)).union(value_needs(parse_query(one.rule, WIDEST_LIMITS)))
+
+
+def _with_owner(wanted: Definition, former: Definition) -> Definition:
+    """Return an operator's edit with its owner, so that the condition is not removed with the operator's login.
+
+    The owner stays if its permission can run the edit. Otherwise an unrestricted condition passes to the cluster.
+    """
+    if former.receives == wanted.receives and former.state != "paused":
+        return replace(wanted, user=former.user, role=former.role)
+    return replace(wanted, user="", role="") if wanted.receives == UNRESTRICTED else wanted
 
 
 def _may_read(permission: Permission, source: Definition) -> bool:

@@ -11,6 +11,7 @@ from cluster.config.changes import PIPELINE_TABLES
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
 from cluster.coordinator.health import HealthWatch
+from cluster.coordinator.mutes import MuteKeeper
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.rebalancing import Rebalancing
@@ -22,7 +23,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SinkReports
 from cluster.coordinator.target import TargetError
 from cluster.coordinator.users import UserDistribution
-from cluster.errors import KittiwakeError
+from cluster.errors import KittiwakeError, RefusedError
 from cluster.messages import CONNECTION_POINT, MATCHER, Answer, OperatorRequest, Peer, Send
 from cluster.metrics.aggregates import rate
 from cluster.metrics.busiest import document as busiest_document
@@ -66,6 +67,7 @@ class OperatorRequests:
         self._reloads = reloads
         self._health = health
         self._rebalancing = rebalancing
+        self._mutes = MuteKeeper(shared)
         self.service_loads = ServiceLoads(shared)
         self.referrals = ReferralDistribution(shared)
 
@@ -101,6 +103,11 @@ class OperatorRequests:
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
+                case "retry_sink":
+                    document = {}
+                    self._sinks.retry(str(arguments.get("name")))
+                case "mutes":
+                    document = self._mutes.answer(request.arguments)
                 case "pipeline":
                     self._health.pipeline.record(arguments)
                     document = {"reloaded_tables": self._reloads.changes.get(PIPELINE_TABLES)}
@@ -120,7 +127,7 @@ class OperatorRequests:
                 case _:
                     raise TargetError(f"unknown command {request.command!r}")
         except (KittiwakeError, msgspec.DecodeError) as error:
-            return Answer(b"", str(error))
+            return Answer(b"", str(error), error.code if isinstance(error, RefusedError) else "")
         return Answer(msgspec.json.encode(document), "")
 
     def pass_on(self, operator: Peer, request: OperatorRequest) -> None:
@@ -134,6 +141,8 @@ class OperatorRequests:
                 asked = self._queries.ask_for_payloads(operator, points, shared.now_ms)
             elif request.command in ("resend", "end_sink_sessions"):
                 asked = self._queries.change_sessions(operator, request.command, arguments, points, shared.now_ms)
+                if request.command == "end_sink_sessions":
+                    self._mutes.prune(msgspec.json.decode(arguments, type=list[str]))
             elif request.command == "trace":
                 asked = self._queries.ask_for_trace(operator, arguments, points, shared.now_ms)
             elif request.command == "clients":

@@ -79,8 +79,11 @@ class StartGate:
         """Return the receivers that are not ready, each with whether it is still worth waiting for."""
         shared = self._shared
         missing = {"the uplink": True} if self.awaits_uplink else {}
+        versions = [record.conditions_version for record in shared.records.values() if record.accepts_clients]
+        are_edits_applied = min(versions, default=0) >= shared.stored.conditions_version
         for name, one in shared.stored.conditions.items():
             is_ready = one.state == "running" and all(map(shared.sessions.kept_at, part_ids(one)))
+            is_ready &= are_edits_applied or not one.first_receives
             if not is_ready and not one.is_stopped and one.kind != "shared":
                 missing[f"condition {name}"] = True
         for name, row in self._sinks.answer()["sinks"].items() if self._awaits_sinks else ():

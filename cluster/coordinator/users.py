@@ -40,6 +40,8 @@ class UserDistribution:
         self._roster = roster
         self._conditions = conditions
         self._revision = 0
+        self._stopped: dict[str, str] = {}
+        """The conditions that the latest change of the users has paused or removed."""
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve the `users` operator request.
@@ -57,6 +59,8 @@ class UserDistribution:
             self._shared.users_failed = request.failed
         if request.document is not None:
             self._install(request.document)
+            if self._stopped:
+                return self.state() | {"stopped_conditions": self._stopped}
         return self.state()
 
     def state(self) -> dict[str, Any]:
@@ -105,7 +109,7 @@ class UserDistribution:
         elif former is not None:
             raise TargetError("this cluster has users; restart it to turn authentication off")
         stored.users = Users(stored.users_version if document else 0, document)
-        self._conditions.users_changed()
+        self._stopped = self._conditions.users_changed()
         shared.persist()
         if former is None:
             if shared.state is State.SERVING and shared.recovery is None:

@@ -121,6 +121,11 @@ class RowMemory:
     def new(self) -> Memory:
         return [_new(function) for function in self._functions]
 
+    def inherit(self, memory: Memory, former: RowMemory, its_memory: Memory) -> None:
+        """Take over a key's state of the functions that an earlier version of the rule had too."""
+        for name in self._places.keys() & former._places.keys():
+            memory[self._places[name]] = its_memory[former._places[name]]
+
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
         """Update a key's windows, totals and last values with a reading. Raises RefusedError if `how_many` is full."""
         for accumulator, function, operand in zip(memory, self._functions, self._operands, strict=True):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from hashlib import sha256
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -54,6 +55,14 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     """The `since` or `warm` clause with which the condition starts, or ""."""
     parts: tuple[Part, ...] = ()
     """Empty until the condition has enough keys to be divided."""
+    severity: str = ""
+    first_receives: str = ""
+    """The `receives` with which this generation began, once it has been edited without a restart; until then ""."""
+
+    @property
+    def revision(self) -> str:
+        """A digest of what a user can edit. A counter would reveal the changes of other users' conditions."""
+        return sha256(repr((self.text, self.of, self.severity)).encode()).hexdigest()[:16]
 
     @property
     def is_stopped(self) -> bool:
@@ -75,7 +84,7 @@ class Definitions(Message, frozen=True, array_like=True, tag=110, gc=False):
 class DefinitionsInForce(Message, frozen=True, array_like=True, tag=111, gc=False):
     """Connection point to coordinator: this version of the condition list has been applied.
 
-    The results of removed conditions have been deleted as well.
+    The results of removed conditions have been deleted as well, and edited conditions run in their new form.
     """
 
     version: int
@@ -117,6 +126,8 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
 
     If `definition` has no name, the state is deleted in all rules.
     """
+    severity: str | None = None
+    if_revision: str | None = None
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
@@ -131,6 +142,15 @@ class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
     limit: int | None = None
     retired: int = 0
     """The number of rules that had state for a retired device."""
+    skipped: dict[str, tuple[int, str]] = msgspec.field(default_factory=dict)
+    """The number of skipped readings and the main reason, by the name of a listed condition."""
+
+
+class RetiredDevice(NamedTuple):
+    """A device that was retired in all rules, and the Unix time of that."""
+
+    device: Device
+    at_s: float
 
 
 class RetireDevice(Message, frozen=True, array_like=True, tag=116, gc=False):

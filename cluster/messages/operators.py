@@ -28,6 +28,8 @@ class Answer(Message, frozen=True, array_like=True, tag=65, gc=False):
 
     document: bytes
     error: str
+    code: str = ""
+    """The code of the error, if it is a RefusedError."""
 
 
 class Explain(Message, frozen=True, array_like=True, tag=90, gc=False):

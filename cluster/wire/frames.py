@@ -428,6 +428,10 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     """
     number: int | None = None
     """For `retire`: the subscription in whose rule the device is retired."""
+    severity: str | None = None
+    """`info`, `warning`, `critical`, "" for none, or None to keep it. Requires `Welcome.revises`."""
+    if_revision: str | None = None
+    """Refuse a change unless the condition has this revision. Requires `Welcome.revises`."""
 
 
 class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
@@ -596,6 +600,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
     receives: str = "all"
     """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive."""
+    revises: bool = False
+    """Whether the Define frame supports `severity` and `if_revision`."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -872,6 +878,14 @@ class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One of "starting", "running", "paused" and "failed"."""
     reason: str
     """Why it is paused or has failed."""
+    severity: str = ""
+    """One of "info", "warning" and "critical", or "" if none is set."""
+    revision: str = ""
+    """An opaque value for `if_revision`, which changes with the text, the sources and the severity."""
+    skipped: int = 0
+    """The number of readings that the rule has skipped since it was last edited, moved or loaded from disk."""
+    skipped_reason: str = ""
+    """The most frequent reason for skipping them."""
 
 
 class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):

@@ -52,6 +52,9 @@ They contain no data from readings.
 """
 NOTE_ATTRIBUTE: Final = "condition_note"
 """The name of the attribute that says why an alarm has ended, if the cause is a change of its condition."""
+SEVERITY_ATTRIBUTE: Final = "condition_severity"
+"""The name of the attribute with the severity that the condition had when it published the result, if any."""
+SEVERITIES: Final = ("info", "warning", "critical")
 EXPIRED: Final = {"code": "expired", "reason": "the lifetime is over", "limit": None}
 """The payload of the "ended" result of a subscription or condition whose `lifetime` is over."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
@@ -59,7 +62,7 @@ KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
 _KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))
 _FACT_NAMES = (NAME_ATTRIBUTE, "what", "at", "key", "since", "rank", "late", *_KEY_PARTS)
 _RESERVED = {
-    "": frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, *_FACT_NAMES)),
+    "": frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, SEVERITY_ATTRIBUTE, *_FACT_NAMES)),
     HIDDEN: frozenset((SCOPE_ATTRIBUTE, *(HIDDEN + one for one in _FACT_NAMES))),
 }
 

@@ -132,6 +132,7 @@ class Sessions:
                 successor=None if session.rules.coming is None else session.key,
                 defines=True,
                 retires=True,
+                revises=True,
                 interest=True,
                 rejects=True,
                 cluster=self._membership.cluster,

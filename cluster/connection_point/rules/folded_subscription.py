@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -73,6 +73,17 @@ class SkipNotice:
     due_ms: int = 0
     """The earliest time at which the notice may be sent, on the monotonic clock."""
     interval_ms: int = 0
+    total: int = 0
+    """The count including the notices that were already sent."""
+
+
+class LastEdits(NamedTuple):
+    """What a condition must remember of its edits (`conditions/edits.py`)."""
+
+    recheck_until_us: int = 0
+    """A reading that was accepted before this time may have been matched by an earlier filter."""
+    permissions: tuple[tuple[int, str], ...] = ()
+    """The latest receive permissions, each with the number of its first result. Empty if there was only one."""
 
 
 class FoldStatus(msgspec.Struct, array_like=True):
@@ -85,6 +96,7 @@ class FoldStatus(msgspec.Struct, array_like=True):
     awaits_valid: bool = False
     dropped: Sequences = {}
     live_from: Sequences = {}
+    edits: LastEdits = LastEdits()
 
 
 class MovedFold(msgspec.Struct, array_like=True):
@@ -150,15 +162,16 @@ class FoldedSubscription(Generic[SessionT]):
     """Whether some of a condition's keys are on their way to a new part."""
     seen: set[Key] | None = None
     """The keys of a condition's readings, while they are counted to decide on a division."""
+    edits: LastEdits = field(default_factory=LastEdits)
 
     def status(self) -> FoldStatus:
         initial = self.session.subscriptions.serving.get(self.number)
         live_from = {} if initial is None else initial.live_from
-        return FoldStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from)
+        return FoldStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from, self.edits)
 
     def resume(self, status: FoldStatus) -> None:
         """Apply a status that was loaded from disk or received in a migration."""
-        self.awaits_valid, self.backlog.dropped = status.awaits_valid, status.dropped
+        self.awaits_valid, self.backlog.dropped, self.edits = status.awaits_valid, status.dropped, status.edits
         initial = self.session.subscriptions.serving.get(self.number)
         if initial is not None:
             for origin, sequence in status.live_from.items():

@@ -22,7 +22,7 @@ async def test_each_active_alarm_ends_once_and_before_the_new_results():
         results = await client.subscribe("condition == 'c'")
         await client.publish_many([{"station": n, "x": 9} for n in range(100)] + [{"station": 0, "x": 1}])
         await take(results, 101)
-        await client.define("c", HIGH.replace("5", "6"), replace=True)
+        await client.define("c", HIGH + " lifetime 1h", replace=True)
         await client.publish({"station": 1, "x": 7})
         found = [(one.what, one.per) for one in await take(results, 101)]
         assert found == [*(("left", n) for n in range(1, 100)), ("restarted", None), ("entered", 1)]
@@ -34,7 +34,7 @@ async def test_each_active_alarm_ends_once_and_before_the_new_results():
 
 @pytest.mark.full
 @conversation
-async def test_a_chat_gets_the_end_and_a_readable_notice_after_a_restart_with_a_new_threshold(tmp_path):
+async def test_a_chat_gets_only_the_end_of_the_alarm_that_is_over_after_a_restart_with_a_new_threshold(tmp_path):
     def broker(limit):
         sink = {"url": chat.url, "format": "slack", "text": "{key} {what}: {x} °C"}
         return edge_broker(
@@ -49,11 +49,9 @@ async def test_a_chat_gets_the_end_and_a_readable_notice_after_a_restart_with_a_
             await client.publish({"truck": "T1", "x": 9.5})
             await until(lambda: sink.progress.delivered == 2)
         async with broker(10) as second, running(second, "chat"):
-            await until(lambda: b"without its state" in chat.accepted[-1].body)
+            await until(lambda: b"left" in chat.accepted[-1].body)
     assert list(dict.fromkeys(json.loads(one.body)["text"] for one in chat.accepted)) == [
         "T1 entered: 9.5 °C",
         "T1 silent: 9.5 °C",
-        "T1 left: 9.5 °C (the condition was changed or restarted)",
-        "warm, T1: the device is no longer watched (the condition was changed or restarted)",
-        "warm: the rule has restarted without its state",
+        "T1 left: 9.5 °C (the condition was changed)",
     ]

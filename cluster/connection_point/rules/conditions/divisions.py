@@ -332,7 +332,7 @@ class Divisions:
             cut.fold = self._folds.after_outage(folded, cut.fold, division.away_since_us, _numbers_ahead(cut.part))
             division.away_since_us = None
             self._save(division)
-        folds = _encode({folded.number: MovedFold(FoldStatus(), cut.fold, [])})
+        folds = _encode({folded.number: MovedFold(FoldStatus(edits=folded.edits), cut.fold, [])})
         message = HandSession(cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, folds)
         self._channel.send(cut.receiver, message)
 

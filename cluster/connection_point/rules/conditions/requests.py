@@ -94,7 +94,9 @@ class ConditionRequests:
         else:
             if frame.action == "retire" and frame.number is not None:
                 definition = Definition(shared_name(session.subscriptions.held[frame.number].normal_form))
-            request = ConditionRequest(0, frame.action, _of(definition, session.permission), frame.device)
+            request = ConditionRequest(
+                0, frame.action, _of(definition, session.permission), frame.device, frame.severity, frame.if_revision
+            )
             self._ask(connection, frame.request, request)
         cost = MERGE_US * merges
         connection.allowance -= REQUEST_US + self._filter_parsing.allowance_cost(cost)
@@ -200,11 +202,8 @@ def _of(definition: Definition, permission: Permission) -> Definition:
 def _frame(request: int, answer: ConditionAnswer) -> frames.Defined | frames.Refused:
     if answer.code:
         return frames.Refused(request, answer.code, answer.reason, None, answer.limit)
-    return frames.Defined(
-        request,
-        [
-            frames.DefinedCondition(one.name, one.text, one.of, one.kind, one.user, one.state, one.reason)
-            for one in answer.definitions
-        ],
-        answer.retired,
-    )
+    listed = []
+    for one in answer.definitions:
+        fields = one.name, one.text, one.of, one.kind, one.user, one.state, one.reason, one.severity, one.revision
+        listed.append(frames.DefinedCondition(*fields, *answer.skipped.get(one.name, (0, ""))))
+    return frames.Defined(request, listed, answer.retired)

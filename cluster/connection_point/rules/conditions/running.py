@@ -7,13 +7,16 @@ condition.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from cluster.conditions.definition import UNRESTRICTED
-from cluster.conditions.parts import part_of
+from cluster.conditions.parts import part_ids, part_of
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
+from cluster.conditions.skipped import SKIPPED_GAUGE, USED_GAUGE
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import ClientEndpoint
@@ -24,6 +27,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Refusal, Session
 from cluster.connection_point.rules.conditions.divisions import Divisions, buckets_of
+from cluster.connection_point.rules.conditions.edits import ConditionEdits, receives_at
 from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
@@ -103,7 +107,11 @@ class RunningConditions:
         endings: AlarmEndings,
         may_publish: Callable[[], bool],
         divisions: Divisions,
+        edits: ConditionEdits,
     ) -> None:
+        self._edits = edits
+        self._is_editing = False
+        """Whether the edit of a condition is not in force yet."""
         self._divisions = divisions
         self._endings = endings
         self._may_publish = may_publish
@@ -159,6 +167,8 @@ class RunningConditions:
 
     def tick(self) -> None:
         """Periodically start the conditions stored here that are not running, and resend unconfirmed reports."""
+        if self._is_editing:
+            self._follow_edits()
         if self._version and self._clock.now_ms - self._looked_ms >= LOOK_MS:
             self._looked_ms = self._clock.now_ms
             self._look()
@@ -168,12 +178,40 @@ class RunningConditions:
                     endpoint.oldest = endpoint.runner.oldest, self._clock.now_ms
 
     def gauges(self) -> dict[str, int]:
-        """Return how long each condition with waiting results has had none of them acknowledged."""
-        return {  # of a condition's parts, the one that has stalled longest comes last
+        """Return each condition's skipped readings, and how long none of its waiting results was acknowledged."""
+        counts = Counter[str]()
+        for session, definition in self._sessions():
+            for folded in session.folds.values():
+                counts[USED_GAUGE + definition.name] += folded.has_used
+                for reason, notice in folded.notices.items():
+                    counts[f"{SKIPPED_GAUGE}{reason}:{definition.name}"] += notice.total
+        return dict(+counts) | {  # of a condition's parts, the one that has stalled longest comes last
             STALLED_GAUGE + one.runner.definition.name: stalled_ms
             for one in sorted(self._endpoints.values(), key=lambda one: -one.oldest[1])
             if one.oldest[0] is not None and (stalled_ms := self._looked_ms - one.oldest[1])
         }
+
+    def _sessions(self) -> Iterator[tuple[Session, Definition]]:
+        """Yield the sessions here that run a current condition other than a shared rule, each with its definition."""
+        for definition in self._definitions.values():
+            for client_id in part_ids(definition) if definition.kind != "shared" else ():
+                durable = self._resident_sessions.find_any(client_id)
+                if durable is None:
+                    continue
+                if durable.arriving is not None or generation_of(durable.instance) == definition.generation:
+                    yield self._table.sessions[durable.number], definition
+
+    def _is_up_to_date(self, session: Session, definition: Definition) -> bool:
+        """Apply a condition's latest edit to one of its sessions if possible, and return whether it is in force."""
+        may_change = self._may_publish() and session.client_id not in self._divisions.underway
+        try:
+            return self._edits.follow(session, definition, may_change=may_change)
+        except FilterError as error:
+            self._report(ConditionReport(definition.name, definition.generation, "failed", error.reason))
+            return False
+
+    def _follow_edits(self) -> None:
+        self._is_editing = False in [self._is_up_to_date(*one) for one in self._sessions()]
 
     def _connected(self) -> set[str]:
         return {one.client_id for one in self._endpoints.values() if not one.is_closed}
@@ -213,6 +251,7 @@ class RunningConditions:
             elif generation_of(durable.instance) <= self._version:
                 self._connect(self._definitions[name], client_id, durable.instance, is_held=self._must_wait(session))
         self._divisions.advance()
+        self._follow_edits()
         self._has_unended = False
         for origin in self._validity.store.origins(PUBLISHER_PREFIX):
             name = origin[0].removeprefix(PUBLISHER_PREFIX)
@@ -232,7 +271,7 @@ class RunningConditions:
 
     def _confirm(self) -> None:
         """Report the definitions as in force once the obsolete alarms have ended, which lets their successors start."""
-        if self._is_unconfirmed and not (self._has_unended or self._endings.is_busy):
+        if self._is_unconfirmed and not (self._is_editing or self._has_unended or self._endings.is_busy):
             self._is_unconfirmed = False
             self._journal.close_gate()  # for the deletion of their retained results
             self._out.append(Send(COORDINATOR_PEER, DefinitionsInForce(self._version)))
@@ -275,6 +314,15 @@ class RunningConditions:
 
     # Frames ------------------------------------------------------------------------------------------------------
 
+    def _update_runner(self, endpoint: ConditionEndpoint) -> None:
+        """Pass the latest edit to a runner, before it converts results."""
+        runner, durable = endpoint.runner, self._resident_sessions.find(endpoint.client_id)
+        latest = self._definitions.get(runner.definition.name)
+        if latest is None or latest.generation != runner.definition.generation:
+            latest = runner.definition
+        if durable is not None and latest.first_receives:
+            runner.use(latest, partial(receives_at, self._table.sessions[durable.number], latest))
+
     def step(self) -> None:
         if self._is_unconfirmed:
             self._confirm()
@@ -282,6 +330,8 @@ class RunningConditions:
             return
         for number, endpoint in list(self._endpoints.items()):
             runner, inbox, endpoint.inbox = endpoint.runner, endpoint.inbox, []
+            if inbox:
+                self._update_runner(endpoint)
             for frame in inbox:
                 former = runner.report
                 replies = runner.receive(frame, self._clock.time_us)

@@ -1,0 +1,124 @@
+"""Applies an edit to a running condition's session, which keeps its rule state (`folding/carrying.py`).
+
+The coordinator changes the definition but not its generation. Each part of the condition then compares its stored
+subscription with the definition. The new subscription, the converted state and the results of the edit are one disk
+write, so after a crash the edit has either happened or is found again.
+
+Two things outlast the edit (`LastEdits`). Readings that the old filter has matched may still arrive, and must pass the
+new one. Queued results must be published under the permission with which they were computed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+
+from cluster.conditions.asking import accepted_tree
+from cluster.conditions.definition import UNRESTRICTED, per_attributes, subscription_text
+from cluster.conditions.publication import restricted_attributes
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.folded_subscription import FoldedSubscription, LastEdits
+from cluster.connection_point.rules.folds import CLOCKS_US, Folds, is_migrating
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.folding.carrying import CarriedState, can_carry
+from cluster.folding.needs import combines_devices
+from cluster.folding.query import Query
+from cluster.folding.subscription import read_subscription
+from cluster.folding.windows import NEVER
+from cluster.language import FilterLimits, encode_normal
+from cluster.language.evaluate import evaluate
+from cluster.language.filter import read_filter
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.messages import Definition
+from cluster.past import split_past
+
+PERMISSIONS_KEPT = 8
+"""A result that is still queued after this many changes of permission is published like an unrestricted one."""
+
+
+def receives_at(session: Session, definition: Definition, number: int) -> str:
+    """Return the receive permission under which a condition's session has computed the result `number`."""
+    changes = [change for folded in session.folds.values() for change in folded.edits.permissions]
+    if not changes:
+        return definition.first_receives or definition.receives
+    return next((receives for first, receives in reversed(changes) if first <= number), UNRESTRICTED)
+
+
+@lru_cache(maxsize=4096)
+def _subscription_of(definition: Definition) -> tuple[str, Query | None]:
+    return read_subscription(subscription_text(definition), WIDEST_LIMITS)
+
+
+class ConditionEdits:
+    """Brings the conditions of one connection point up to date. `moves` returns whether a session is leaving."""
+
+    def __init__(
+        self, limits: FilterLimits, clock: Clock, folds: Folds, changes: Changes, moves: Callable[[Session], bool]
+    ) -> None:
+        self._limits = limits
+        self._clock = clock
+        self._folds = folds
+        self._changes = changes
+        self._moves = moves
+
+    def follow(self, session: Session, definition: Definition, *, may_change: bool) -> bool:
+        """Apply the definition if the session runs another one. Return False until it is in force at the matchers.
+
+        Raises:
+            FilterError: Together with the definer's permission, the filter is too large or never true.
+        """
+        folded = next(iter(session.folds.values()), None)
+        if folded is None or folded.fold is None or not definition.first_receives:
+            return True
+        replay = session.subscriptions.replays.get(folded.number)
+        if replay is not None and not replay.is_live:
+            return True  # the edit follows the replay, for which the changes of other conditions must not wait
+        filter, query = _subscription_of(definition)
+        assert query is not None, "a condition has a rule"
+        running = folded.filter, folded.fold.query.text, receives_at(session, definition, NEVER)
+        if running != (filter, query.text, definition.receives) and can_carry(folded.fold.query, query):
+            if not may_change or self._folds.away_since_us or is_migrating(folded) or self._moves(session):
+                return False
+            folded = self._apply(folded, definition, filter, query)
+        if folded.edits.recheck_until_us == NEVER:
+            if session.subscriptions.unanswered:
+                return False
+            folded.edits = folded.edits._replace(recheck_until_us=self._clock.time_us + CLOCKS_US)
+            self._folds.store.changed(folded)
+        return True
+
+    def _apply(
+        self, former: FoldedSubscription[Session], definition: Definition, filter: str, query: Query
+    ) -> FoldedSubscription[Session]:
+        assert former.fold is not None, "the rule is running"
+        session, number, durable = former.session, former.number, former.session.as_durable
+        held, (recheck_until_us, permissions) = durable.subscriptions[number], former.edits
+        normal_form, admits, keeps_history = held.normal_form, None, True
+        if filter != former.filter:
+            normal_form = encode_normal(read_filter(filter, self._limits).normal_form)
+            admits, keeps_history = partial(evaluate, accepted_tree(filter)), not combines_devices(former.fold.query)
+            recheck_until_us = NEVER
+        receives = receives_at(session, definition, NEVER)
+        # Another permission has another audience: the former one needs the alarms' ends, and the new one their starts.
+        restates = receives != definition.receives
+        if restates:
+            keeps_history &= restricted_attributes(definition.receives) <= per_attributes(definition)
+        state = CarriedState(former.fold, query, self._clock.time_us, admits, keeps_history=keeps_history)
+
+        past = split_past(held.filter)[1]
+        text = f"{filter}then {query.text} {'' if past is None else past.text}".rstrip()
+        durable.save_subscription(number, held._replace(filter=text))
+        self._changes.renew(session, number, normal_form)
+        self._folds.close(session, number)
+        folded = self._folds.begin(session, number, filter, query)
+        assert folded.fold is not None, "it has just begun"
+        ends, starts = state.load(folded.fold, restates=restates)
+        if restates:
+            change = folded.fold.emitted - len(starts) + 1, definition.receives
+            permissions = (*(permissions or [(0, receives)]), change)[-PERMISSIONS_KEPT:]
+        folded.edits = LastEdits(recheck_until_us, permissions)
+        self._folds.schedule(folded)
+        if ends or starts:
+            self._folds.push(session, number, ends + starts)
+        return folded

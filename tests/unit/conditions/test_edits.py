@@ -1,0 +1,114 @@
+"""An edit of a condition, or of its definer's login, keeps the alarms whose cause still holds."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from cluster.config import Config, FoldingSettings
+from cluster.errors import RefusedError
+from cluster.health import warnings_in
+from cluster.testing import LocalCluster
+from cluster.wire.results import SCOPE_ATTRIBUTE
+from tests.support.conversation import simulated
+from tests.support.rules.conditions import COUNT, HIGH, rest, take, valid
+from tests.unit.conditions.permissions_support import ROLES, as_user, users
+
+
+def events(results):
+    return [(one.what, one.per) for one in results]
+
+
+@simulated
+async def test_dead_devices_stay_silent_and_one_that_has_just_died_follows():
+    config = Config(folding=FoldingSettings(grace_ms=10))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as client:
+        await client.define("c", "exists station then silent 1s per station")
+        results = await client.subscribe("condition == 'c'")
+        await client.publish({"station": 1})
+        (first,) = await take(results, 1)
+        await client.publish({"station": 2})
+        await cluster.admin.define("c", "exists station then silent 1001ms per station", replace=True)
+        assert events(await take(results, 1)) == [("silent", 2)]
+        assert (await valid(client, "c"))[0].since == first.since
+
+
+@simulated
+async def test_a_new_filter_drops_its_former_keys_although_their_readings_are_in_flight():
+    async with LocalCluster() as cluster, cluster.connect() as client, cluster.connect() as device:
+
+        async def flood():
+            for _ in range(100):
+                sent.append(asyncio.ensure_future(device.publish({"station": 1, "x": 9})))
+                await asyncio.sleep(0)
+
+        sent = []
+        await client.define("c", f"station < 3 and {HIGH}")
+        await client.publish_many({"station": one, "x": 9} for one in (1, 2))
+        await rest(results := await client.subscribe("condition == 'c'"))
+        await asyncio.gather(flood(), client.define("c", f"station > 1 and {HIGH}", replace=True))
+        await asyncio.gather(*sent, client.publish({"station": 3, "x": 9}))
+        assert events(await rest(results)) == [("left", 1), ("entered", 3)]
+
+
+@simulated
+async def test_a_narrower_permission_gets_its_own_alarms_and_nothing_of_the_others():
+    wide = users() | {"roles": ROLES | {"three": ROLES["three"] | {"receive": "district > 0"}}}
+    async with LocalCluster(users=wide) as cluster, as_user(cluster, "ana") as ana, as_user(cluster, "boss") as boss:
+        await ana.define("ana/c", HIGH)
+        results = await boss.subscribe("condition == 'ana/c'")
+        await boss.publish_many({"district": one, "station": one, "x": 9} for one in (3, 4))
+        scope = (await take(results, 2))[0].attributes[SCOPE_ATTRIBUTE]
+        await cluster.change_users(users())
+        found = await take(results, 3)
+        assert events(found) == [("left", 3), ("left", 4), ("entered", 3)]
+        assert [one.attributes[SCOPE_ATTRIBUTE] == scope for one in found] == [True, True, False]
+        await boss.publish({"district": 4, "station": 4, "x": 9})
+        assert events(await valid(ana, "ana/c")) == [("entered", 3)]
+
+
+@simulated
+async def test_a_condition_outlives_the_operator_who_tuned_it():
+    async with LocalCluster(users=users(eve={"role": "operator"})) as cluster:
+        await cluster.admin.define("c", HIGH)
+        async with as_user(cluster, "eve") as eve, as_user(cluster, "ana") as ana, as_user(cluster, "boss") as boss:
+            await ana.define("ana/c", HIGH)
+            await boss.define("d", HIGH)
+            for name in ("ana/c", "c", "d", "own"):
+                await eve.define(name, HIGH.replace("5", "6"), replace=True)
+        await cluster.change_users(users())
+        owners = {one["name"]: one["user"] for one in await cluster.admin.conditions()}
+        assert owners == {"ana/c": "", "c": "", "d": "boss"}
+
+
+@pytest.mark.parametrize("is_admin", [False, True])
+@simulated
+async def test_a_severity_keeps_the_state_and_a_stale_revision_is_refused(is_admin):
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        definer, revision = cluster.admin if is_admin else client, (await client.define("c", COUNT)).revision
+        results = await client.subscribe("condition == 'c'")
+        await client.publish({"station": 1, "x": 9, "condition_severity": "info"})
+        await definer.define("c", COUNT, replace=True, severity="critical", if_revision=revision)
+        await client.publish({"station": 1, "x": 9})
+        found = [(one.attributes["n"], one.attributes.get("condition_severity")) for one in await take(results, 2)]
+        assert found == [(1, None), (2, "critical")]
+        for code, options in (("changed", {"if_revision": revision}), ("severity", {"severity": "bad"})):
+            with pytest.raises(RefusedError) as refusal:
+                await definer.define("c", HIGH, replace=True, **options)
+            assert refusal.value.code == code
+        assert (await client.define("c", HIGH, replace=True)).severity == "critical"
+
+
+@simulated
+async def test_skipped_readings_are_listed_and_health_warns_until_one_is_used():
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("c", HIGH)
+        await client.publish_many([{"truck": 1, "x": 9}] * 3)
+        while not (listed := (await client.conditions())[0]).skipped:
+            await asyncio.sleep(0.05)
+        assert (listed.skipped, listed.skipped_reason) == (3, "an attribute of `per` is missing")
+        assert [one.name for one in warnings_in(await cluster.admin.status())] == ["c"]
+        await client.publish({"station": 1, "x": 0})
+        while warnings_in(await cluster.admin.status()):
+            await asyncio.sleep(0.05)
