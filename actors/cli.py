@@ -66,6 +66,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("replay", "replay", "Publish readings from a file or folder."),
         CommandEntry("sources", "sources", "List announced sources, or gaps in their coverage."),
         CommandEntry("condition", "condition", "Define virtual sensors and alarms that the cluster runs."),
+        CommandEntry("alarm", "alarm", "List, acknowledge and mute alarms."),
     ),
     "Deliver to other systems": (
         CommandEntry("sink", "sink", "Show, test and reload webhooks and other sinks."),

@@ -28,7 +28,7 @@ from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, reserved_names
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
 
 log = logging.getLogger("kittiwake.web")
 
@@ -51,7 +51,7 @@ MARGIN_S: Final = 5
 class ConditionAlarms:
     """Follows one visitor's alarms while `run` is running, for `GET /conditions` or for the console.
 
-    `quantities` are those of the map. The console passes None: it gets all values of all conditions, and no past.
+    `quantities` are those of the map. The console passes None: it gets whole results of all conditions, and no past.
     """
 
     def __init__(self, site: Site, visitor: Visitor, quantities: Collection[str] | None) -> None:
@@ -148,8 +148,7 @@ class ConditionAlarms:
         names = self._site.config.web.conditions if is_map else None
         if names == []:
             raise FilterError("web.conditions is empty")
-        named = F[NAME_ATTRIBUTE].is_string() if names is None else F[NAME_ATTRIBUTE].in_(names)
-        text = str(named & F["what"].in_([*STARTS, *ENDS, *DISCARDS]))
+        text = results_filter(names)
         async with self._site.connect() as client, asyncio.TaskGroup() as tasks:
             readers: list[asyncio.Task[None]] = []
             past, reconnections = None, 0
@@ -213,16 +212,29 @@ class ConditionAlarms:
 
     def _result(self, one: Notification) -> Result | None:
         """Convert a notification, or return None if it neither starts nor ends an alarm."""
-        attributes = one.attributes
-        name = str(attributes[NAME_ATTRIBUTE])
-        if one.publisher != PUBLISHER_PREFIX + name or not (one.what in STARTS or one.what in ENDS):
-            return None  # any client can publish the attribute `condition`, but none has this id
-        if one.what == "left" and "since" not in attributes:
-            return None  # a device has left a ranking
-        station = attributes.get(self._columns.station)
+        result = None if one.what in DISCARDS else result_of(one)
+        if result is None or self._quantities is None:
+            return result
+        station = one.attributes.get(self._columns.station)
         is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
-        readings = readings_of(attributes, self._columns, one.time)
-        wanted = attributes.keys() - reserved_names(name) if self._quantities is None else self._quantities
-        values = tuple((each.quantity, each.value) for each in readings if each.quantity in wanted)
-        key, shown = str(attributes.get("key", "")), station_name(station) if is_key else None
-        return Result(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, shown, values)
+        readings = readings_of(one.attributes, self._columns, one.time)
+        values = tuple((each.quantity, each.value) for each in readings if each.quantity in self._quantities)
+        return result._replace(station=station_name(station) if is_key else None, values=values, payload=b"")
+
+
+def results_filter(names: list[str] | None = None) -> str:
+    """Return the filter for the results that concern the alarms of these conditions, or of all."""
+    named = F[NAME_ATTRIBUTE].is_string() if names is None else F[NAME_ATTRIBUTE].in_(names)
+    return str(named & F["what"].in_([*STARTS, *ENDS, *DISCARDS]))
+
+
+def result_of(one: Notification) -> Result | None:
+    """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
+    attributes = one.attributes
+    name = str(attributes[NAME_ATTRIBUTE])
+    if one.publisher != PUBLISHER_PREFIX + name:
+        return None  # any client can publish the attribute `condition`, but none has this id
+    if one.what == "left" and "since" not in attributes:
+        return None  # a device has left a ranking
+    key = str(attributes.get("key", ""))
+    return Result(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, payload=one._payload)

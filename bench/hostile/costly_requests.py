@@ -36,7 +36,7 @@ PAGES = ("", "login", "cluster", "about", "live", "alarms", "conditions", "cover
 CONSOLE = (
     *("login", "about", "status", "overview", "size", "clients", "payloads", "try", "find", "why", "listen"),
     *("health", "sinks", "sink-test", "sink-resend", "devices", "device", "device-chart", "device-message"),
-    *("alarms", "alarm-acknowledge", "conditions", "condition-remove"),
+    *("alarms", "alarm-acknowledge", "alarm-history", "alarm-mute", "alarm-unmute", "conditions", "condition-remove"),
 )
 DRAFTS = ("condition-check", "condition-trial", "condition-save")
 _UPGRADE = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"} | {

@@ -268,6 +268,7 @@ TOPICS = {
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
         Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
         Topic("conditions", "Conditions", "kittiwake condition"),
+        Topic("alarms", "Alarms", "kittiwake alarm"),
         Topic("sinks", "Sinks and dead letters", "kittiwake (sink|dead-letters)"),
         Topic("diagnosis", "Diagnosing filters", "kittiwake (check|why|trace|busiest)"),
         Topic("pipeline", "Pipeline", "kittiwake pipeline"),

@@ -11,8 +11,9 @@ from playwright.async_api import expect
 
 from actors.web import users
 from actors.web.console import routes, sharing
-from actors.web.console.alarms import acknowledgements, screen, trial
+from actors.web.console.alarms import acknowledgements, history, records, screen, trial
 from actors.web.console.key import new_key
+from actors.web.portal.alarm_log import Result
 from cluster.client import Client, connect
 from cluster.config import config_from
 from cluster.errors import ConnectionLostError, KittiwakeError
@@ -27,6 +28,7 @@ from tests.web.fleet_site import WARM, fleet_of, set_users, truck
 from tests.web.support import check_screen
 
 STORED = {"output": {"path": "output", "all": True}}
+ACKNOWLEDGED = records.filter_of(acknowledgements.WHAT)
 HOSTILE = "<img src=x onerror=alert(1)>1"
 CUSTOMER = {"receive": 'customer == "{user}" or (condition == "city" and exists condition_scope)', "define": "own"}
 
@@ -67,6 +69,7 @@ async def alarms_become(ask, expected):
 @pytest.mark.full
 async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activation(tmp_path, monkeypatch):
     monkeypatch.setattr(acknowledgements, "SETTLED_S", 0)
+    monkeypatch.setattr(history, "ALARMS_MAX", 0)  # the acknowledgements of recorded alarms are kept
     conditions = {"conditions": {"warm": WARM, "city": "temp is number then when max(temp) > 8 per all"}}
     conditions["valid"] = {"forwarded": True}
     own, other = "warm acme, acme-1", "warm bolt, bolt-1"
@@ -94,7 +97,7 @@ async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activati
             retained = await (await fleet.boss.subscribe(text, initial="valid")).caught_up()
             assert ACKNOWLEDGER not in {one.publisher for one in retained}
         async with connect(fleet.broker.url, user="bolt", password="tlob") as client:
-            assert await (await client.subscribe(acknowledgements.FILTER, initial="valid")).caught_up() == []
+            assert await (await client.subscribe(ACKNOWLEDGED, initial="valid")).caught_up() == []
         with pytest.raises(KittiwakeError, match="may use the client ids"):
             async with connect(fleet.broker.url, user="boss", password="ssob", client_id=ACKNOWLEDGER):
                 pass
@@ -108,27 +111,27 @@ async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activati
         await key("alarm-acknowledge", 400, activation=found[own]["activation"])
         await key("alarm-acknowledge", activation=again[own]["activation"])
         await alarms_become(key, everybodys | {own: "the console key"})
-        assert len(await (await fleet.boss.subscribe(acknowledgements.FILTER, initial="valid")).caught_up()) == 3
+        assert len(await (await fleet.boss.subscribe(ACKNOWLEDGED, initial="valid")).caught_up()) == 3
         await fleet.boss.publish({"last": True})
         assert (await anext(as_a_link)).attributes == {"last": True}
 
 
 async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tmp_path):
     async with edge_broker(tmp_path) as broker:
-        store = acknowledgements.Acknowledgements(broker.config, sharing.SharedAnswers())
-        await store.add(("warm", 1, 5.0), "ana", "all", None)
+        store = acknowledgements.Acknowledgements(records.RecordStore(broker.config), sharing.SharedAnswers())
+        await store.add([Result("warm", "T1", "entered", 5.0, 1, 4.0, 5.0)], "ana", "all", "", None)
         async with connect(broker.url) as reader:
-            (real,) = await (await reader.subscribe(acknowledgements.FILTER, initial="valid")).caught_up()
-        facts = fact_attributes(acknowledgements.NAME, "all", Facts(0, "acknowledged", None, 1, 0, 0, False))
+            (real,) = await (await reader.subscribe(ACKNOWLEDGED, initial="valid")).caught_up()
+        facts = fact_attributes(records.NAME, "all", Facts(0, "acknowledged", None, 1, 0, 0, False))
         changed = facts | real.attributes | {"record": real.attributes["record"].replace("warm", "cold")}
-        instance = acknowledgements.FIRST_INSTANCE
+        instance = records.FIRST_INSTANCE
         async with connect(broker.url, client_id=ACKNOWLEDGER, instance=instance) as publisher:
             await publisher.publish(changed, valid_for=math.inf)
             await publisher.publish(changed | {"\0at": "never"}, valid_for=math.inf)
             with pytest.raises(KittiwakeError, match="belongs to a condition"):
                 await publisher.publish({"a": 1}, valid_for=1, key=f"{KEY_PREFIX}warm")
         await broker.admin.define("other", WARM)  # makes the broker delete the results of unknown conditions
-        assert list(await store.records()) == [("warm", 1, 5.0)]
+        assert list(await store.records()) == [("warm", "T1", 4.0)]
 
 
 async def test_a_customer_gets_no_internals_no_late_answer_and_only_a_share_of_the_console(tmp_path, monkeypatch):

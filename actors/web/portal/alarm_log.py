@@ -8,7 +8,7 @@ been removed or restarted since.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -20,6 +20,13 @@ DISCARDS: Final = ("retired", "full", "forgotten", "restarted", "ended")
 RESULTS_MAX = 5_000
 """Maximum number of results kept for listing past alarms. The one that was added first is dropped."""
 PERIOD_S: Final = 24 * 3600
+KEY_CHARACTERS: Final = 256
+"""How much of an alarm's key is stored in the records about it."""
+
+Activation = tuple[str, int, float]
+"""The condition, the sequence number and the time of the result that raised an alarm."""
+Occurrence = tuple[str, str, float]
+"""The condition, the key and the `since` of an alarm. They stay the same if an edit publishes the alarm again."""
 
 
 class Result(NamedTuple):
@@ -34,8 +41,21 @@ class Result(NamedTuple):
     since_s: float
     """When the expression became true or false, before `lasting` or `ended_for`. For silence, the last reading."""
     accepted_s: float
-    station: str | None
-    values: tuple[tuple[str, float], ...]
+    station: str | None = None
+    values: tuple[tuple[str, float], ...] = ()
+    payload: bytes = b""
+    """The encoded attributes, including the hidden ones. The map has `station` and `values` instead."""
+
+    def attributes(self) -> dict[str, Any]:
+        return msgspec.msgpack.decode(self.payload, type=dict[str, Any])
+
+    @property
+    def activation(self) -> Activation:
+        return self.condition, self.sequence, self.at_s
+
+    @property
+    def occurrence(self) -> Occurrence:
+        return self.condition, self.key[:KEY_CHARACTERS], self.since_s
 
     @property
     def alarm(self) -> tuple[str, str, str]:

@@ -1,8 +1,12 @@
-"""The console's Alarms screen. See docs/reference/console-alarms.md.
+"""The console's Alarms screen. See docs/reference/console-alarms.md and docs/reference/alarm-records.md.
 
-screen            its requests: active alarms, and listing, saving and removing conditions
+screen            its requests: listing, acknowledging and muting alarms, and managing conditions
 trial             runs a condition on the stored past before it is saved
-acknowledgements  stores who has acknowledged an alarm, and when
+rules             the values, thresholds and rule that are shown with an alarm
+muting            decides what a user may mute
+acknowledgements  who has acknowledged an alarm, and when
+history           records each alarm's start and end
+records           stores the acknowledgements and the history
 """
 
 from actors.web.console.alarms.screen import AlarmsScreen

@@ -1,7 +1,7 @@
 """The requests of the Alarms screen.
 
 A user's alarms, conditions and trials come through a client that is logged in as that user, so the cluster applies the
-role. Only acknowledging is authorised here: the user must receive the alarm, and have a role with `define`.
+role. Acknowledging, muting and the history are authorised here. `kittiwake alarm` makes the same requests.
 """
 
 from __future__ import annotations
@@ -10,17 +10,23 @@ import asyncio
 import contextlib
 import heapq
 import math
-from collections.abc import AsyncIterator, Collection
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 import yaml
 
-from actors.web.conditions import ConditionAlarms
+from actors.web.conditions import ConditionAlarms, results_filter
 from actors.web.console.access import Caller, Forbidden, Unavailable
-from actors.web.console.alarms.acknowledgements import Acknowledgement, Acknowledgements, Activation, Records, visible
+from actors.web.console.alarms import history
+from actors.web.console.alarms.acknowledgements import Acknowledgements, Records, visible
+from actors.web.console.alarms.muting import MuteRights, device_in
+from actors.web.console.alarms.records import RecordStore
+from actors.web.console.alarms.rules import key_of, parsed, rule_text, thresholds_of, values_of
 from actors.web.console.alarms.trial import KEY_CHARACTERS, Trial
+from actors.web.console.devices import DevicesScreen
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.sharing import UserViews
 from actors.web.console.watch import ClusterWatch
@@ -29,30 +35,51 @@ from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.client import Client
 from cluster.conditions.definition import read_definition, scope_of
-from cluster.errors import KittiwakeError, RejectedError
+from cluster.conditions.recipients import sinks_of
+from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.folding.hints import subscription_hints
 from cluster.helpers.turns import in_turns
+from cluster.language.holds import normal_matches
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
-from cluster.users.names import prefix_of
+from cluster.mutes import Mute, muted_until
+from cluster.readings.reading import ReadingColumns
+from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
+from cluster.wire.results import SEVERITY_ATTRIBUTE
 
 SHOWN: Final = 100
 SUMMARISED: Final = 5
-VALUES_SHOWN: Final = 4
 ALARMS_FRESH_S = 0.9
 CONDITIONS_FRESH_S = 5.0
 ANSWER_S = 20.0
+DETAILS_S = 1.0
+"""How long a list of alarms waits for the coordinator's conditions or mutes."""
 TRIALS_MAX: Final = 3
 """Maximum concurrent trials. One more is allowed for an operator, and each restricted user may run one."""
+LISTED: Final = (
+    *("name", "text", "of", "kind", "user", "state", "reason"),
+    *("severity", "revision", "skipped", "skipped_reason"),
+)
 STATE_NOTES: Final = {
     "live": "",
     "loading": "The alarms are still loading.",
     "unavailable": "The cluster does not answer, so the alarms may be out of date.",
 }
 
+T = TypeVar("T")
+Note = Annotated[str, msgspec.Meta(max_length=500)]
+Activation = tuple[Name, int, float]
+
 
 class _Search(Body):
     search: Name = ""
+    device: str = ""
+
+
+class _Past(_Search):
+    before_s: float | None = None
 
 
 class _Named(Body):
@@ -62,6 +89,7 @@ class _Named(Body):
 class _Draft(_Named):
     text: str
     of: list[Name] = msgspec.field(default_factory=list)
+    severity: Name | None = None
 
 
 class _Tried(_Draft):
@@ -70,107 +98,272 @@ class _Tried(_Draft):
 
 class _Saved(_Draft):
     replace: bool = False
+    revision: Name | None = None
 
 
 class _Acknowledged(Body):
-    activation: tuple[Name, int, float]
+    activation: Activation | None = None
+    activations: tuple[Activation, ...] = ()
+    search: Name | None = None
+    note: Note = ""
+
+
+class _Muted(Body):
+    until_s: float
+    condition: Name = ""
+    device: str = ""
+    activation: Activation | None = None
+    note: Note = ""
+
+
+class _Unmuted(Body):
+    id: Name
 
 
 class AlarmsScreen:
-    """Lists and acknowledges the active alarms, and manages the conditions that raise them."""
+    """Lists, acknowledges and mutes alarms, and manages the conditions that raise them."""
 
-    def __init__(self, site: Site, watch: ClusterWatch) -> None:
+    def __init__(self, site: Site, watch: ClusterWatch, devices: DevicesScreen | None, shown: int = SHOWN) -> None:
+        self._shown = shown
         self._config = site.config
         self._watch = watch
         self._views = UserViews(lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None))
-        self._acknowledgements = Acknowledgements(site.config, watch.answers)
-        self._trying: list[str] = []
+        self._devices = devices
+        self._not_measured = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings)).not_measured
+        store = RecordStore(site.config)
+        self._acknowledgements = Acknowledgements(store, watch.answers)
+        self._history = history.AlarmHistory(site.config, watch, store)
+        self._trying: dict[Trial, str] = {}
         """The user of each running trial."""
         self._hinting = asyncio.Lock()
         self._changes = 0
         """Part of the keys of cached answers, so that a change outdates those of all users."""
         self.routes = {
-            "alarms": Route(lambda caller, asked: self._alarms(caller, asked.search), _Search, for_all=True),
+            "alarms": Route(self._shared(self._alarms), _Search, for_all=True),
+            "alarm-history": Route(self._shared(self._past), _Past, for_all=True),
+            "alarm-mute": Route(self._mute, _Muted, for_all=True, changes=True),
+            "alarm-unmute": Route(self._unmute, _Unmuted, for_all=True, changes=True),
             "alarm-acknowledge": Route(self._acknowledge, _Acknowledged, for_all=True, changes=True),
             "conditions": Route(self._conditions, for_all=True),
             "condition-check": Route(self._check, _Draft, for_all=True),
             "condition-trial": Route(self._try, _Tried, for_all=True),
+            "condition-trial-progress": Route(self._progress, for_all=True),
             "condition-save": Route(self._save, _Saved, for_all=True, changes=True),
             "condition-remove": Route(self._remove, _Named, for_all=True, changes=True),
         }
 
-    async def run(self) -> None:
-        """Close the subscriptions of users who have left, until cancelled."""
-        await self._views.run()
+    async def run(self, *, records: bool = True) -> None:
+        """Record the history, and close the subscriptions of users who have left, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            if records:
+                tasks.create_task(self._history.run())
+            await self._views.run()
+
+    async def loaded(self, caller: Caller) -> None:
+        """Wait for the caller's alarms, for a command that cannot ask again as the page does."""
+        async with _answering():
+            while (await self._views.of(caller).active())[0] == "loading":
+                pass  # `active` has waited
 
     async def summary(self, caller: Caller) -> Document:
         """Return what the Health screen shows of the caller's alarms."""
-        found = await self._alarms(caller, "")
+        found = await self.routes["alarms"].answer(caller, _Search())
         newest = [one | {"acknowledged": bool(one["acknowledged"])} for one in found["alarms"][:SUMMARISED]]
         return {"newest": newest} | {name: found[name] for name in ("active", "unacknowledged", "note")}
 
     # Alarms ------------------------------------------------------------------------------------------------------
 
-    async def _alarms(self, caller: Caller, search: str) -> Document:
-        key = "alarms", caller.scope, search, self._changes
-        return await self._watch.answers.get(key, lambda: self._list_alarms(caller, search.casefold()), ALARMS_FRESH_S)
+    def _shared(self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
+        return lambda caller, asked: self._watch.answers.get(
+            (repr(asked), caller.scope, self._changes), lambda: ask(caller, asked), ALARMS_FRESH_S
+        )
 
-    async def _list_alarms(self, caller: Caller, search: str) -> Document:
+    async def _alarms(self, caller: Caller, asked: _Search) -> Document:
         """List the unacknowledged alarms first, and among them the newest."""
         state, starts = await self._views.of(caller).active()
         if state == "unavailable" and not starts:
             raise Unavailable("the cluster does not answer, so the alarms are unknown")
-        note, scope = STATE_NOTES[state], scope_of(caller.permission.receives)
+        permission, device = caller.permission, await self._identity(caller, asked.device)
+        note, scope = STATE_NOTES[state], scope_of(permission.receives)
         records: Records = {}
         try:
             records = await self._acknowledgements.records() if starts else {}
         except KittiwakeError:
             note = note or "The acknowledgements cannot be read, so all alarms are shown as new."
+        try:
+            async with asyncio.timeout(DETAILS_S):
+                definitions, mutes = await asyncio.gather(self._definitions(), self._mutes())
+        except (KittiwakeError, TimeoutError):
+            definitions, mutes, note = {}, [], note or "The mutes and the rules cannot be read, so they are not shown."
         active = unacknowledged = found = 0
-        first: list[tuple[bool, float, int, Result, Acknowledgement | None]] = []  # a heap
+        first: list[tuple[bool, float, int, Result]] = []  # a heap
         async for one in in_turns(list(starts)):
-            seen = visible(records, _activation(one), scope)
-            active, unacknowledged = active + 1, unacknowledged + (seen is None)
-            if search in f"{one.condition} {one.key}".casefold():
+            is_new = not records or visible(records, one, scope) is None
+            active, unacknowledged = active + 1, unacknowledged + is_new
+            if _is_found(one, asked.search, device):
                 found += 1
-                push = heapq.heappush if len(first) < SHOWN else heapq.heappushpop
-                push(first, (seen is None, one.at_s, -found, one, seen))
+                push = heapq.heappush if len(first) < self._shown else heapq.heappushpop
+                push(first, (is_new, one.at_s, -found, one))
+        rights, rows = MuteRights(permission), []
+        async for *_, one in in_turns(sorted(first, reverse=True)):
+            attributes, condition = one.attributes(), definitions.get(one.condition)
+            row = await self._row(caller, one, condition, records)
+            row["muted_until_s"] = muted_until(mutes, attributes, time.time())
+            row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
+            rows.append(row)
+        latest = await self._devices.device_of(caller, device) if self._devices and device else None
+        known = (one for one in definitions.values() if rule_text(one, permission))
         return {
             "active": active,
             "unacknowledged": unacknowledged,
             "found": found,
-            "alarms": [
-                _shown(one) | {"acknowledged": seen and {"by": seen.by, "at_s": seen.at_s}}
-                for *_, one, seen in sorted(first, reverse=True)
-            ],
+            "alarms": rows,
             "note": note,
+            "may_acknowledge": permission.acknowledges,
+            "may_mute": device is not None and bool(rights.targets(definitions.values(), device)),
+            "mutes": [_shown_mute(one) for one in mutes if _is_own(one, caller)],
+            "thresholds": [each for one in known for each in thresholds_of(one, latest[1])] if latest else [],
         }
 
+    async def _past(self, caller: Caller, asked: _Past) -> Document:
+        """List the alarms that have ended, newest first, as far as the user could have received them."""
+        permission, device = caller.permission, await self._identity(caller, asked.device)
+        try:
+            permission.check_past(0)
+            form = permission.joined(tree_of_text(results_filter()), WIDEST_LIMITS)
+        except (FilterError, RefusedError) as error:
+            return {"alarms": [], "more": False, "note": f"Past alarms are not shown ({error})."}
+
+        def is_permitted(one: history.RecordedAlarm) -> bool:
+            # A role that names conditions may test an attribute that a shortened record lacks.
+            can_tell = one.is_whole or not permission.names_conditions
+            return can_tell and permission.admits(one.first.payload) and normal_matches(form, one.first.attributes())
+
+        ended = [(one.ended_s, one) for one in await self._history.alarms() if one.ended_s is not None]
+        records, definitions = await self._acknowledgements.records(), await self._definitions()
+        oldest_s, before_s = time.time() - permission.past_us / 1e6, asked.before_s or math.inf
+        rows: list[Document] = []
+        async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
+            is_wanted = ended_s < before_s and one.latest[0] >= oldest_s and _is_found(one.first, asked.search, device)
+            if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
+                row = await self._row(caller, one.first, definitions.get(one.first.condition), records)
+                rows.append(row | {"ended_s": ended_s, "note": one.note})
+                if len(rows) > self._shown:
+                    break
+        note = ""
+        if self._history.failure:
+            note = "The newest alarms are missing, because they cannot be recorded. The broker's log has the reason."
+        elif len(ended) >= history.ALARMS_MAX and permission.unrestricted_receive:
+            note = f"The history keeps {history.ALARMS_MAX:,} alarms, so the busiest conditions lack their oldest."
+        return {"alarms": rows[: self._shown], "more": len(rows) > self._shown, "note": note}
+
+    async def _row(self, caller: Caller, start: Result, condition: Definition | None, records: Records) -> Document:
+        attributes, seen = start.attributes(), visible(records, start, scope_of(caller.permission.receives))
+        device = await self._devices.device_of(caller, attributes) if self._devices else None
+        omitted, has_values = (*self._not_measured, *key_of(attributes)), start.what == "entered"
+        return {
+            "activation": start.activation,
+            "condition": start.condition,
+            "severity": (condition.severity if condition else attributes.get(SEVERITY_ATTRIBUTE)) or "warning",
+            "rule": rule_text(condition, caller.permission),
+            "key": start.key[:KEY_CHARACTERS],
+            "device": device and device[0],
+            "silent": start.alarm[2] == "silent",
+            "since_s": start.since_s if start.what != "left" else None,
+            "values": values_of(attributes, condition, omitted) if has_values else (),
+            "current": values_of(device[1], condition, omitted) if device and has_values else None,
+            "acknowledged": seen and {"by": seen.by, "at_s": seen.at_s, "note": seen.note},
+        }
+
+    async def _identity(self, caller: Caller, name: str) -> dict[str, Any] | None:
+        """Return the attribute values that identify a device: {} without a name, and None for an unknown name."""
+        return await self._devices.identity(caller, name) if name and self._devices else {}
+
     async def _acknowledge(self, caller: Caller, asked: _Acknowledged) -> Document:
-        if caller.permission.defines == "none":
-            raise Forbidden("acknowledging an alarm needs a role with `define: own` or `define: all`")
-        own = await self._active(caller)
-        if own is None:
-            raise Unavailable("the active alarms are not known at the moment; try again")
-        if asked.activation not in own:  # another tenant's alarm gets the same answer
-            raise RejectedError("this alarm is no longer active")
-        everything = await self._active(replace(caller, session=None))
+        _check_right(caller)
+        own, wanted = await self._active(caller), {asked.activation, *asked.activations} - {None}
+        chosen = [one async for one in in_turns(own) if one.activation in wanted]
+        ended = len(wanted) - len(chosen)  # another tenant's alarm gets the same answer
+        if asked.search is not None:
+            chosen += [one async for one in in_turns(own) if _is_found(one, asked.search, {})]
+        elif not chosen and not asked.activations:
+            raise RejectedError("this alarm is no longer active" if wanted else "the request names no alarm")
+        known = None
+        with contextlib.suppress(KittiwakeError):  # the next request deletes the outdated acknowledgements
+            past = await self._history.alarms()
+            known = await self._active(replace(caller, session=None)) + [one.first for one in past]
+        scope = scope_of(caller.permission.receives)
         async with self._changing():
-            await self._acknowledgements.add(asked.activation, caller.name, caller.permission.receives, everything)
+            count = await self._acknowledgements.add(chosen, caller.name, scope, asked.note, known)
+        return {"acknowledged": count, "ended": ended}
+
+    async def _active(self, caller: Caller) -> list[Result]:
+        state, starts = await self._views.of(caller).active()
+        if state != "live":
+            raise Unavailable("the active alarms are not known at the moment; try again")
+        return list(starts)
+
+    # Mutes -------------------------------------------------------------------------------------------------------
+
+    async def _mutes(self) -> list[Mute]:
+        return await self._watch.answers.get(("mutes", self._changes), self._watch.admin().mutes, ALARMS_FRESH_S)
+
+    async def _mute(self, caller: Caller, asked: _Muted) -> Document:
+        _check_right(caller)
+        permission, name, device = caller.permission, asked.condition, await self._identity(caller, asked.device)
+        if asked.activation is not None:
+            start = next((one for one in await self._active(caller) if one.activation == asked.activation), None)
+            if start is None:
+                raise RejectedError("this alarm is no longer active")
+            name, device = start.condition, device_in(start.attributes())
+        if device is None or not (name or device):
+            raise RejectedError("a mute needs an alarm, a condition or a known device")
+        targets = {name: device}
+        if not permission.unrestricted_receive:
+            # A mute for all conditions would include the public ones, and those that only the operator sees.
+            named = (one for one in (await self._definitions()).values() if name in ("", one.name))
+            targets = MuteRights(permission).targets(named, device)
+            if not targets:
+                raise Forbidden("this user may mute only the alarms of its own devices and conditions")
+        mute, scope = self._watch.admin().mute, scope_of(permission.receives)
+        terms: Document = {"until_s": asked.until_s, "by": caller.name, "note": asked.note, "scope": scope}
+        async with self._changing():
+            await asyncio.gather(*(mute(*one, **terms) for one in targets.items()))
         return {}
 
-    async def _active(self, caller: Caller) -> Collection[Activation] | None:
-        state, starts = await self._views.of(caller).active()
-        return {_activation(one) async for one in in_turns(list(starts))} if state == "live" else None
+    async def _unmute(self, caller: Caller, asked: _Unmuted) -> Document:
+        _check_right(caller)
+        if not any(one.id == asked.id and _is_own(one, caller) for one in await self._mutes()):
+            raise RejectedError("this mute has already ended")  # another tenant's mute gets the same answer
+        async with self._changing():
+            await self._watch.admin().unmute(asked.id)
+        return {}
 
     # Conditions --------------------------------------------------------------------------------------------------
+
+    async def _definitions(self) -> dict[str, Definition]:
+        """Return the conditions of all users."""
+
+        async def load() -> dict[str, Definition]:
+            return {
+                one["name"]: msgspec.structs.replace(
+                    parsed(one["name"], one["text"], tuple(one["of"])),
+                    receives=one["receives"],
+                    severity=one["severity"],
+                )
+                async for one in in_turns(await self._watch.admin().conditions())
+                if one["kind"] != "shared"
+            }
+
+        return await self._watch.answers.get(("definitions", self._changes), load, ALARMS_FRESH_S)
 
     async def _conditions(self, caller: Caller, _: Body) -> Document:
         key, permission = ("conditions", caller.scope, self._changes), caller.permission
         found = await self._watch.answers.get(key, lambda: self._list_conditions(caller), CONDITIONS_FRESH_S)
-        fields = ("name", "text", "of", "kind", "user", "state", "reason")
+        mutable = MuteRights(permission).targets((await self._definitions()).values(), {})
+        rows = [{name: one[name] for name in LISTED} for one in found if one["kind"] != "shared"]
         return {
-            "conditions": [{name: one[name] for name in fields} for one in found if one["kind"] != "shared"],
+            "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
             "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
             "per": self._config.web.readings.station,
         }
@@ -185,31 +378,56 @@ class AlarmsScreen:
     def _definition(self, draft: _Draft) -> Definition:
         return read_definition(draft.name, draft.text, draft.of, self._config.filter_limits)
 
-    async def _check(self, _: Caller, draft: _Draft) -> Document:
-        """Validate a draft, and return the warnings about it and its entry for the configuration file."""
-        one = self._definition(draft)
-        entry = {"of": list(one.of), "filter": one.text} if one.of else one.text
+    async def _check(self, caller: Caller, draft: _Draft) -> Document:
+        """Validate a draft, and return the warnings about it, its sinks, and its entry for the configuration file."""
+        one = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "")
+        options = {name: value for name, value in (("of", list(one.of)), ("severity", one.severity)) if value}
+        entry = options | {"filter": one.text} if options else one.text
         text = yaml.safe_dump({"conditions": {one.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf)
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
-            return {"hints": await asyncio.to_thread(subscription_hints, draft.text), "yaml": text}
+            hints = await asyncio.to_thread(subscription_hints, draft.text)
+        rows = (await self._watch.status()).get("sinks", {})
+        sinks = []
+        for name, is_certain in sinks_of(
+            one, {name: row["filter"] for name, row in rows.items() if "filter" in row}
+        ).items():
+            row = rows[name]
+            # A sink with another user's login gets only what that user may receive, and may be another tenant's.
+            is_ours = owner_of(row["client_id"]) in (INTERNAL_USER, caller.permission.user)
+            if is_ours or caller.is_operator:
+                sinks.append(
+                    {"name": name, "kind": row["kind"], "state": row["state"], "certain": is_certain and is_ours}
+                )
+        return {"hints": hints, "yaml": text, "sinks": sinks if caller.is_operator else [], "has_sink": bool(sinks)}
 
     async def _try(self, caller: Caller, draft: _Tried) -> Document:
         permission = caller.permission
         permission.check_past(0)
         trial = Trial(self._definition(draft), min(draft.period_s, permission.past_us / 1e6))
-        has_one = not caller.is_operator and permission.user in self._trying
+        has_one = not caller.is_operator and permission.user in self._trying.values()
         if has_one or len(self._trying) >= TRIALS_MAX + caller.is_operator:
             raise Unavailable("other trials are running; try again in a few seconds")
-        self._trying.append(permission.user)
+        self._trying[trial] = permission.user
         try:
             return await trial.run(caller.connect())
         finally:
-            self._trying.remove(permission.user)
+            del self._trying[trial]
+
+    async def _progress(self, caller: Caller, _: Body) -> Document:
+        own = [trial for trial, user in self._trying.items() if user == caller.permission.user]
+        return own[-1].progress() if own else {"share": 0}
 
     async def _save(self, caller: Caller, draft: _Saved) -> Document:
         self._definition(draft)  # the coordinator's refusal would lack the position of the error
-        async with self._changing(), self._definer(caller) as definer:
-            await definer.define(draft.name, draft.text, of=draft.of, replace=draft.replace)
+        options: Document = {"replace": draft.replace, "severity": draft.severity, "if_revision": draft.revision}
+        try:
+            async with self._changing(), self._definer(caller) as definer:
+                await definer.define(draft.name, draft.text, of=draft.of, **options)
+        except RefusedError as error:
+            for one in (await self._conditions(caller, draft))["conditions"] if error.code == "changed" else ():
+                if one["name"] == draft.name:
+                    return {"changed": one}
+            raise
         return {}
 
     async def _remove(self, caller: Caller, asked: _Named) -> Document:
@@ -239,17 +457,21 @@ async def _answering(consequence: str = "") -> AsyncIterator[None]:
         raise Unavailable(f"the cluster has not answered within {ANSWER_S:g} s{consequence}") from error
 
 
-def _activation(start: Result) -> Activation:
-    return start.condition, start.sequence, start.at_s
+def _check_right(caller: Caller) -> None:
+    if not caller.permission.acknowledges:
+        raise Forbidden("acknowledging or muting an alarm needs a role with `acknowledge: true`")
 
 
-def _shown(start: Result) -> Document:
-    return {
-        "activation": _activation(start),
-        "condition": start.condition,
-        "key": start.key[:KEY_CHARACTERS],
-        "device": (start.station or start.key)[:KEY_CHARACTERS],
-        "silent": start.what == "silent",
-        "since_s": start.since_s,
-        "values": start.values[:VALUES_SHOWN] if start.what == "entered" else (),
-    }
+def _is_found(start: Result, search: str, device: dict[str, Any] | None) -> bool:
+    if device is None or (search and search.casefold() not in f"{start.condition} {start.key}".casefold()):
+        return False
+    return not device or Mute("", "", device, 0).covers(start.attributes())
+
+
+def _is_own(mute: Mute, caller: Caller) -> bool:
+    return caller.permission.unrestricted_receive or mute.scope == scope_of(caller.permission.receives)
+
+
+def _shown_mute(mute: Mute) -> Document:
+    shown = {name: getattr(mute, name) for name in ("id", "condition", "until_s", "by", "note")}
+    return shown | {"device": ", ".join(map(str, mute.device.values()))}

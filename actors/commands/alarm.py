@@ -1,0 +1,196 @@
+"""`kittiwake alarm`: lists, acknowledges and mutes the alarms of conditions."""
+
+from __future__ import annotations
+
+import getpass
+import json
+import sys
+import time
+from datetime import datetime
+from typing import Any
+
+import click
+import msgspec
+
+from actors.commands.choosing import chosen_config
+from actors.commands.condition import _ask, _attribute, _cell
+from actors.commands.duration import DurationType
+from actors.commands.options import cluster_option, json_option
+from actors.commands.running import run
+from actors.text_table import table
+from cluster.errors import KittiwakeError
+
+note_option = click.option("--note", default="", metavar="TEXT", help="A note for your colleagues.")
+
+
+@click.group(short_help="List, acknowledge and mute alarms.")
+def alarm() -> None:
+    """Work with the alarms of conditions, as on the console's Alarms screen. Times are in this machine's time zone.
+
+    \b
+    kittiwake alarm list
+    kittiwake alarm mute truck=T7 --for 8h --note 'in the workshop'
+    """
+
+
+@alarm.command("list", short_help="Show the active alarms.")
+@click.argument("search", default="")
+@json_option
+@cluster_option
+def list_alarms(search: str, config_path: str | None, as_json: bool) -> None:
+    """Show the active alarms, or those whose condition and key contain SEARCH.
+
+    \b
+    kittiwake alarm list warm
+    """
+    found = _request(config_path, "alarms", search=search)["alarms"]
+    _print(found, "condition key severity since_s muted_until_s acknowledged", "no active alarm was found", as_json)
+
+
+@alarm.command(short_help="Show past alarms, and who acknowledged them.")
+@click.argument("search", default="")
+@json_option
+@cluster_option
+def history(search: str, config_path: str | None, as_json: bool) -> None:
+    """Show the alarms that have ended, newest first, or those whose condition and key contain SEARCH.
+
+    The cluster's web server records them.
+
+    \b
+    kittiwake alarm history T7
+    """
+    found = _request(config_path, "alarm-history", search=search)["alarms"]
+    empty = "no past alarm was found; they are recorded only for a cluster that has a web server"
+    _print(found, "condition key severity since_s ended_s acknowledged note", empty, as_json)
+
+
+@alarm.command(short_help="Record that you have seen alarms.")
+@click.argument("condition")
+@click.argument("keys", nargs=-1, metavar="[KEY]...")
+@note_option
+@cluster_option
+def acknowledge(condition: str, keys: tuple[str, ...], note: str, config_path: str | None) -> None:
+    """Acknowledge the active alarms of CONDITION with these keys, or all of them. Exit code 1 if one is not active.
+
+    \b
+    kittiwake alarm acknowledge warm T7 T9 --note 'the drivers know'
+    """
+    found = _request(config_path, "alarms", search=condition)["alarms"]
+    chosen = [one for one in found if one["condition"] == condition and (not keys or one["key"] in keys)]
+    if (missing := set(keys) - {one["key"] for one in chosen}) or not chosen:
+        raise KittiwakeError(f"{condition} has no active alarm{f' for {min(missing)!r}' if missing else ''}")
+    done = _request(config_path, "alarm-acknowledge", activations=[one["activation"] for one in chosen], note=note)
+    others = len(chosen) - done["acknowledged"]
+    click.echo(f"{done['acknowledged']} acknowledged" + f", {others} already acknowledged or ended" * bool(others))
+
+
+@alarm.command(short_help="Hold back the alarms of a device or condition.")
+@click.argument("device", nargs=-1, metavar="[NAME=VALUE]...")
+@click.option("--condition", default="", metavar="NAME", help="Mute only this condition.")
+@click.option("--for", "for_s", type=DurationType(1), help="How long the mute lasts, such as 8h.")
+@click.option("--until", type=datetime.fromisoformat, metavar="TIME", help="When it ends, such as 2031-05-17T08:00.")
+@note_option
+@cluster_option
+def mute(
+    device: tuple[str, ...],
+    condition: str,
+    for_s: float | None,
+    until: datetime | None,
+    note: str,
+    config_path: str | None,
+) -> None:
+    """Mute the device with these attribute values, a condition, or one condition for one device.
+
+    A muted alarm stays listed. Sinks that notify people send it when the mute ends, if it is still active.
+
+    \b
+    kittiwake alarm mute truck=T7 --for 8h
+    kittiwake alarm mute --condition warm --for 30m --note defrosting
+    """
+    if (for_s is None) == (until is None) or not (device or condition):
+        raise click.UsageError("give a device or --condition, and either --for or --until")
+    values, until_s = dict(map(_attribute, device)), until.timestamp() if until else time.time() + (for_s or 0)
+    made = _ask(config_path, lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note))
+    click.echo(f"muted until {_text('until_s', made.until_s)}; to end it earlier: kittiwake alarm unmute {made.id}")
+
+
+@alarm.command(short_help="End a mute now.")
+@click.argument("id")
+@cluster_option
+def unmute(id: str, config_path: str | None) -> None:
+    """End the mute with this ID, which `kittiwake alarm mutes` shows.
+
+    \b
+    kittiwake alarm unmute 3f9c01ab77de
+    """
+    _ask(config_path, lambda admin: admin.unmute(id))
+    click.echo("the mute has ended")
+
+
+@alarm.command(short_help="Show what is muted.")
+@json_option
+@cluster_option
+def mutes(config_path: str | None, as_json: bool) -> None:
+    """Show the mutes that have not ended.
+
+    \b
+    kittiwake alarm mutes
+    """
+    found = msgspec.to_builtins(_ask(config_path, lambda admin: admin.mutes()))
+    _print(found, "id condition device until_s by note", "nothing is muted", as_json)
+
+
+def _request(config_path: str | None, name: str, **body: object) -> dict[str, Any]:
+    """Answer one of the console's requests in this process, so that the command needs no web server."""
+    import asyncio
+
+    from actors.connecting import internal_client
+    from actors.web.console.access import Caller
+    from actors.web.console.alarms import AlarmsScreen
+    from actors.web.console.watch import ClusterWatch
+    from actors.web.site import Site
+    from actors.web.users import KnownUsers
+
+    class Operator(Caller):
+        name = _operator()
+
+    async def ask(_: object) -> dict[str, Any]:
+        site = Site(config, lambda: internal_client(config, "alarm"))
+        await (watch := ClusterWatch(site)).status()  # its error says best why a cluster is unreachable
+        screen, caller = AlarmsScreen(site, watch, None, sys.maxsize), Operator(site, KnownUsers(config), None, True)
+        running, route = asyncio.create_task(screen.run(records=False)), screen.routes[name]
+        try:
+            await screen.loaded(caller)
+            return await route.answer(caller, msgspec.convert(body, route.body))
+        except msgspec.ValidationError as error:
+            raise click.UsageError(str(error)) from error
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
+
+    config = chosen_config(config_path)
+    answer = run(ask)
+    if answer.get("note"):
+        click.echo(f"warning: {answer['note']}", err=True)
+    return answer
+
+
+def _operator() -> str:
+    try:
+        return f"{getpass.getuser()} (command line)"
+    except (KeyError, OSError):  # a container's user may have no name
+        return "the command line"
+
+
+def _print(rows: list[dict[str, Any]], columns: str, empty: str, as_json: bool) -> None:
+    lines = [tuple(name.removesuffix("_s").replace("_", " ").upper() for name in columns.split())]
+    lines += [tuple(_cell(_text(name, one[name]) if one[name] else None) for name in columns.split()) for one in rows]
+    click.echo(json.dumps(rows, indent=2) if as_json else table(lines) if rows else empty)
+
+
+def _text(column: str, value: Any) -> str:
+    if column.endswith("_s"):
+        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(value))
+    if column == "acknowledged":
+        return ": ".join(filter(None, (value["by"], value["note"])))
+    return " ".join(f"{name}={one}" for name, one in value.items()) if column == "device" else str(value)

@@ -1,0 +1,172 @@
+"""Records each alarm's start and end, whether or not a console is open.
+
+A durable session collects the results while the web server is down, and a result is acknowledged only after its record
+is stored. An alarm gets its record when it starts, because its end replaces the condition's retained start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict, deque
+from collections.abc import Iterable
+from itertools import accumulate, chain
+from typing import Final, NamedTuple
+
+import msgspec
+
+from actors.connecting import internal_client
+from actors.web.conditions import result_of, results_filter
+from actors.web.console.alarms.records import FRESH_S, RecordStore
+from actors.web.console.alarms.rules import key_of
+from actors.web.console.watch import ClusterWatch
+from actors.web.portal.alarm_log import ENDS, KEY_CHARACTERS, STARTS, Result
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.helpers.turns import in_turns
+from cluster.wire.results import NOTE_ATTRIBUTE, reserved_names
+
+WHAT: Final = "alarm-history"
+ALARMS_MAX = 10_000
+"""Maximum number of recorded alarms that have ended, and of those that have not."""
+PAYLOAD_BYTES: Final = 2048
+PAUSE_S = 1.0
+"""The time between two writes, and between two checks for the cluster's first condition."""
+RETRY_S = 5.0
+STANDBY_S = 60.0
+"""How long a web server leaves the recording to another one that has taken it over."""
+
+log = logging.getLogger("kittiwake.web")
+
+
+class RecordedAlarm(NamedTuple):
+    first: Result
+    """The alarm's start, or its end if the start is unknown."""
+    is_whole: bool
+    """Whether `first` has all its attributes."""
+    latest: tuple[float, int]
+    """The acceptance time and the sequence number of the last result in this record."""
+    ended_s: float | None = None
+    note: str = ""
+
+
+class AlarmLedger:
+    """Pairs results into records, without I/O. The caller stores and clears `changes`."""
+
+    def __init__(self, stored: Iterable[RecordedAlarm]) -> None:
+        self.changes: dict[object, RecordedAlarm | None] = {}
+        self._active: dict[tuple[str, str, str], RecordedAlarm] = {}
+        self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)
+        self._ended_count = 0
+        self._stored_upto: dict[tuple[str, str, str], tuple[float, int]] = {}
+        for one in sorted(stored, key=lambda one: (one.latest, one.ended_s is None)):
+            self._stored_upto[one.first.alarm] = one.latest
+            self._keep(one)
+
+    def alarms(self) -> list[RecordedAlarm]:
+        return list(chain(self._active.values(), *self._ended.values()))
+
+    def add(self, result: Result, position: int, *, may_repeat: bool) -> None:
+        """Record a result, which has this position in the durable session."""
+        what, attributes, latest = result.what, result.attributes(), (result.accepted_s, result.sequence)
+        result = result._replace(key=result.key[:KEY_CHARACTERS])
+        kind = STARTS.get(what) or ENDS.get(what) or STARTS.get(attributes.get("state", ""), "")
+        alarm = result.condition, result.key, kind
+        active = self._active.get(alarm)
+        if may_repeat and latest <= self._stored_upto.get(alarm, (0, 0)):
+            return
+        if what in STARTS and active is not None and active.first.occurrence == result.occurrence:
+            return  # an edit of the condition has kept the alarm
+        new = RecordedAlarm(_shortened(result), len(result.payload) <= PAYLOAD_BYTES, latest)
+        if active is not None or what in ENDS:
+            self._active.pop(alarm, None)
+            note = "" if what in ENDS else "the device was retired" if what == "retired" else "its end is unknown"
+            # Pages are requested by this time, so alarms that end together must differ by a few microseconds.
+            ended_s, note = result.at_s + position % 10_000 / 1e6, str(attributes.get(NOTE_ATTRIBUTE, note))
+            self._change((active or new)._replace(latest=latest, ended_s=ended_s, note=note[:KEY_CHARACTERS]))
+        if what in STARTS:
+            self._change(new)
+
+    def _change(self, one: RecordedAlarm) -> None:
+        self.changes[one.first[:5]] = one
+        self._keep(one)
+
+    def _keep(self, one: RecordedAlarm) -> None:
+        if one.ended_s is None:
+            self._active[one.first.alarm] = one
+            if len(self._active) > ALARMS_MAX:
+                self.changes[self._active.pop(next(iter(self._active))).first[:5]] = None
+            return
+        self._ended[one.first.condition].append(one)
+        self._ended_count += 1
+        if self._ended_count > ALARMS_MAX:
+            largest = max(self._ended.values(), key=len)  # a flapping condition must not erase the others' history
+            oldest = largest.popleft().first
+            self.changes[oldest[:5]] = None
+            self._ended_count -= 1
+            if not largest:
+                del self._ended[oldest.condition]
+
+
+class AlarmHistory:
+    """Records the alarms of all users while `run` is running, and lists them."""
+
+    def __init__(self, config: Config, watch: ClusterWatch, store: RecordStore) -> None:
+        self._config = config
+        self._watch = watch
+        self._store = store
+        self._ledger: AlarmLedger | None = None
+        self.failure = ""
+        """Why alarms are not being recorded, or ""."""
+
+    async def alarms(self) -> list[RecordedAlarm]:
+        """Return the active and the ended alarms. Raises KittiwakeError."""
+        return (self._ledger or await self._watch.answers.get(WHAT, self._load, FRESH_S)).alarms()
+
+    async def run(self) -> None:
+        is_needed = False  # a cluster without conditions should not pay for a durable session
+        while True:
+            delay_s = PAUSE_S
+            try:
+                is_needed = is_needed or any(one["kind"] != "shared" for one in await self._watch.admin().conditions())
+                if is_needed:
+                    await self._record()
+            except (KittiwakeError, OSError) as error:
+                is_replaced = getattr(error, "code", "") == "taken_over"
+                delay_s = STANDBY_S if is_replaced else RETRY_S
+                if is_needed and not is_replaced and self.failure != str(error):
+                    self.failure = str(error)
+                    log.warning("the history of alarms is not being written: %s", error)
+            self._ledger = None
+            await asyncio.sleep(delay_s)
+
+    async def _load(self) -> AlarmLedger:
+        return AlarmLedger((await self._store.load(WHAT, RecordedAlarm)).values())
+
+    async def _record(self) -> None:
+        """Record until the connection is lost. Results may then be repeated, which only a new ledger can detect."""
+        options = {"expires": self._config.durable.expires_s_max, "max_deliver": 1 << 20, "reconnect": "migrate"}
+        async with internal_client(self._config, WHAT, durable=True, manual_ack=True, **options) as client:
+            results = await client.subscribe(results_filter(), policy="drop_oldest", initial="valid", wakes=False)
+            ledger = self._ledger = await self._load()
+            self.failure = ""
+            while notifications := await results.take(4096):
+                async for one in in_turns(notifications):
+                    if (result := result_of(one)) is not None:
+                        ledger.add(result, one.position, may_repeat=one.redelivered or one.initial)
+                await self._store.write(WHAT, ledger.changes)
+                ledger.changes.clear()
+                await notifications[-1].ack(upto=True)
+                await asyncio.sleep(PAUSE_S)
+
+
+def _shortened(result: Result) -> Result:
+    """Drop attributes until a result has about PAYLOAD_BYTES. Its metadata, its key and numbers are kept first."""
+    if len(result.payload) <= PAYLOAD_BYTES:
+        return result
+    attributes, encode = result.attributes(), msgspec.msgpack.encode
+    needed = reserved_names("").union(key_of(attributes))
+    ranked = sorted(attributes.items(), key=lambda one: (one[0] not in needed, len(encode(one[1]))))
+    sizes = accumulate(len(encode(one)) for one in ranked)
+    kept = dict(one for one, size in zip(ranked, sizes, strict=True) if size <= PAYLOAD_BYTES)
+    return result._replace(payload=encode(kept))

@@ -1,0 +1,64 @@
+"""Decides what a user may mute. A mute affects every sink, so a restricted user may mute only its own alarms."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from actors.web.console.alarms.rules import key_of
+from cluster.conditions.definition import UNRESTRICTED, per_attributes
+from cluster.language.holds import normal_matches
+from cluster.language.normal import NormalForm, OneOf
+from cluster.messages import Definition
+from cluster.users.permission import Permission
+from cluster.users.result_grants import ResultGrants
+from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, per_text
+
+
+class MuteRights:
+    def __init__(self, permission: Permission) -> None:
+        self._permission = permission
+        common = permission.common_form()
+        if common == permission.receive_form and _names_one_tenant(common):
+            common = ()
+        self._public = ResultGrants(common, "").form
+
+    def targets(self, conditions: Iterable[Definition], device: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+        """Return the conditions that the user may mute for a device, each with the `device` of its mute."""
+        return {one.name: own for one in conditions if (own := self._narrowed(one, device)) is not None}
+
+    def _narrowed(self, condition: Definition, device: Mapping[str, Any]) -> dict[str, Any] | None:
+        """Return `device` with the values that confine a mute to the user's own alarms, or None if there are none."""
+        permission, per = self._permission, per_attributes(condition)
+        if not permission.acknowledges:
+            return None
+        is_definer = permission.may_define(condition.name) and condition.receives == permission.receives
+        if permission.unrestricted_receive or is_definer:
+            return dict(device)
+        if condition.receives not in (UNRESTRICTED, permission.receives):
+            return None
+        for atoms in permission.receive_form:
+            listed = [one for one in atoms if isinstance(one, OneOf) and not one.negated and one.attribute in per]
+            own = {one.attribute: one.values[0] for one in listed if len(one.values) == 1} | dict(device)
+            # Only the key proves whose alarm it is. Other attributes are those of whichever reading came last.
+            key = {name: value for name, value in own.items() if name in per}
+            keyless = {NAME_ATTRIBUTE: condition.name, SCOPE_ATTRIBUTE: UNRESTRICTED}
+            result, granted = keyless | key | {PER_ATTRIBUTE: per_text(*key)}, permission.results.form
+            is_public = normal_matches(self._public, result) or normal_matches(granted, keyless)
+            if normal_matches(granted, result) and not is_public:
+                return own
+        return None
+
+
+def _names_one_tenant(form: NormalForm) -> bool:
+    """Return whether a role without placeholders has no alternatives, of which any could be shared with others."""
+    general = NAME_ATTRIBUTE, SCOPE_ATTRIBUTE
+    tests = {tuple(one for one in atoms if getattr(one, "attribute", "") not in general) for atoms in form} - {()}
+    return len(tests) == 1 and not any(isinstance(one, OneOf) and len(one.values) > 1 for one in tests.pop())
+
+
+def device_in(result: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the attribute values that tell an alarm from the others of its condition."""
+    named = key_of(result)
+    is_complete = "key" not in result or (named and f"key_{len(named) + 1}" not in result)
+    return named if is_complete else named | {"key": result["key"]}  # a chain or a grid cell has no such attributes

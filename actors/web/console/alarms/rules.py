@@ -1,0 +1,80 @@
+"""What the Alarms screen derives from a condition's rule, and how much of it a restricted user may learn."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+from cluster.conditions.definition import UNRESTRICTED, per_attributes, read_definition
+from cluster.folding.expression import AllOf, AnyOf, Compared, Constant, LastValue, PresentValue, walk
+from cluster.folding.query import Query
+from cluster.folding.query_parser import parse_query
+from cluster.language.evaluate import evaluate
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.text import tree_of_text
+from cluster.messages import Definition
+from cluster.messages.documents import Document
+from cluster.users.permission import Permission
+from cluster.wire.results import PER_ATTRIBUTE, PER_SEPARATOR, reserved_names
+
+VALUES_SHOWN: Final = 4
+VALUE_CHARACTERS: Final = 100
+
+
+@lru_cache(maxsize=1024)
+def parsed(name: str, text: str, of: tuple[str, ...]) -> Definition:
+    return read_definition(name, text, of, WIDEST_LIMITS)
+
+
+def key_of(result: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the attributes by which a result's condition groups its readings, with their values."""
+    return {name: result[name] for name in str(result.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR) if name in result}
+
+
+def rule_text(one: Definition | None, permission: Permission) -> str:
+    """Return a condition's rule, or "" if it is another tenant's or could name another tenant's devices."""
+    if one is None:
+        return ""
+    if permission.unrestricted_receive or permission.may_define(one.name):
+        return one.rule
+    is_granted = one.receives in (UNRESTRICTED, permission.receives) and permission.results.covers(one)
+    has_names = '"' in one.rule or _query(one.rule).expect or per_attributes(one).intersection(_tested(one))
+    return one.rule if is_granted and not has_names else ""
+
+
+def values_of(attributes: Mapping[str, Any], one: Definition | None, omitted: Collection[str]) -> list[tuple[str, Any]]:
+    """Return the attributes that a rule tests, followed by other numbers."""
+    hidden = reserved_names("").union(omitted)
+    numbers = [name for name, value in attributes.items() if type(value) in (int, float) and name not in hidden]
+    tested = [name for name in (_tested(one) if one else ()) if attributes.get(name) is not None]
+    return [(name, _exact(attributes[name])) for name in list(dict.fromkeys(tested + numbers))[:VALUES_SHOWN]]
+
+
+def thresholds_of(one: Definition, latest: Mapping[str, Any]) -> Iterator[Document]:
+    """Yield the rule's comparisons of an attribute with a number, if its filter selects a device with these values."""
+    if one.of or not evaluate(tree_of_text(one.filter, WIDEST_LIMITS), latest):
+        return
+    when = _query(one.rule).when
+    for node in when.operands if isinstance(when, AllOf | AnyOf) else (when,):
+        match node:
+            case Compared(operator, PresentValue(name) | LastValue(name), Constant(limit)) if name in latest:
+                if type(limit) in (int, float):
+                    yield {"condition": one.name, "attribute": name, "operator": operator, "value": limit}
+            case _:
+                pass
+
+
+@lru_cache(maxsize=1024)
+def _query(rule: str) -> Query:
+    return parse_query(rule, WIDEST_LIMITS)
+
+
+def _tested(one: Definition) -> list[str]:
+    query = _query(one.rule)
+    return [node.name for node in walk(query.when, query.until) if isinstance(node, PresentValue | LastValue)]
+
+
+def _exact(value: Any) -> Any:
+    is_text = isinstance(value, str) or (isinstance(value, int) and abs(value) >= 2**53)  # JavaScript would round it
+    return str(value)[:VALUE_CHARACTERS] if is_text else value
