@@ -318,7 +318,16 @@ def faults_in(status: Mapping[str, Any]) -> list[Fault]:
 
 def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
     """Return the warnings that accompany the verdict in a status document."""
-    return limit_findings(status, are_faults=False) + _skip_warnings(status)
+    return limit_findings(status, are_faults=False) + _skip_warnings(status) + _sink_warnings(status)
+
+
+def _sink_warnings(status: Mapping[str, Any]) -> list[Fault]:
+    advice = "define the condition, or correct the sink's filter"
+    return [
+        Fault("sink", name, "problem", f"sink {name}: {row['warning']}", advice)
+        for name, row in status.get("sinks", {}).items()
+        if "warning" in row
+    ]
 
 
 def _skip_warnings(status: Mapping[str, Any]) -> list[Fault]:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 SINK_MODULES = {
     "webhook": ("webhooks", ("aiohttp", "httptools")),
+    "alertmanager": ("webhooks", ("aiohttp", "httptools")),
     "apprise": ("apprise", ("apprise",)),
     "postgres": ("postgres", ("psycopg",)),
     "kafka": ("kafka", ("confluent_kafka",)),

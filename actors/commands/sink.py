@@ -21,7 +21,7 @@ from cluster.helpers.quantities import duration_text, plural
 
 @click.group(short_help="Show, test and reload webhooks and other sinks.")
 def sink() -> None:
-    """Work with the sinks in a cluster's configuration: webhooks, Apprise, PostgreSQL and Kafka.
+    """Work with the sinks in a cluster's configuration: webhooks, Apprise, Alertmanager, PostgreSQL and Kafka.
 
     \b
     kittiwake sink list
@@ -64,6 +64,7 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
         keys = ("queued", "delivered", "dead_letters", "dropped")
         queued, *counts = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
         state = one["state"] + (", previous filter" if one.get("has_previous_filter") else "")
+        state += f", {one['held']:,} muted" if one.get("held") else ""
         lag = duration_text(one["lag_s"]) if one.get("lag_s") else "-"
         age = duration_text(max(0, time.time() - (one.get("last_failure") or 0)))
         error = f"{age} ago: {one['error']}" if one.get("error") else ""
@@ -73,6 +74,9 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
             counts[0] += f" ({one['incomplete']:,} incomplete)"
         rows.append((name, one.get("kind", "-"), state, queued, lag, *counts, error))
     click.echo(json.dumps(sinks, indent=2) if as_json else table(rows) if sinks else "this cluster has no sinks")
+    for name, one in sinks.items():
+        if "warning" in one and not as_json:
+            click.echo(f"WARNING: sink {name}: {one['warning']}")
     if any(one["state"] not in ("running", "disabled") for one in sinks.values()):
         click.get_current_context().exit(1)
 
@@ -100,7 +104,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
         payload = AttributePacker().pack(msgspec.json.decode(reading, type=dict[str, Any]))
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"not a JSON object: {error}", param_hint="READING") from error
-    click.echo(run(lambda _: send_example(name, sinks[name], payload)))
+    click.echo(run(lambda _: send_example(config, name, sinks[name], payload)))
 
 
 @sink.command(short_help="Apply the sinks of a changed configuration file.")

@@ -1,4 +1,4 @@
-"""Sinks: durable clients of the cluster that deliver notifications to webhooks, Apprise, PostgreSQL and Kafka.
+"""Sinks: durable clients of the cluster that deliver notifications to webhooks and other destinations.
 
 consumer    the loop that reads a durable session, writes to a destination, retries and acknowledges
 urls        which URLs and addresses a webhook may reach
@@ -6,7 +6,9 @@ http_pool   persistent HTTP connections
 sender      sends one HTTP request, and classifies the response
 messages    a notification's id, values and text
 files       reads secrets
-webhook, apprise, postgres, kafka
+alarms      recognises the starts and ends of alarms, and looks up the active ones
+muting      holds back muted alarms
+webhook, apprise, alertmanager, postgres, kafka
             the destinations; each is imported only if a sink needs its library
 postgres_table, postgres_ledger
             prepare a sink's tables, and record which notifications it has written

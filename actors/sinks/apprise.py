@@ -8,6 +8,7 @@ import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
+from datetime import UTC, tzinfo
 from http import HTTPStatus
 from typing import Any
 
@@ -16,7 +17,7 @@ from apprise.plugins import base
 
 from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UndeliverableError
 from actors.sinks.files import url_of
-from actors.sinks.messages import NOTICES, message_text, render
+from actors.sinks.messages import NOTICES, is_bare_test, message_id, message_text, render
 from actors.sinks.urls import without_url
 from cluster.client import Notification
 from cluster.config.sinks import REFUSING_STATUSES, AppriseSink
@@ -40,7 +41,8 @@ _BROKEN_UP = {one: f"{one}\N{ZERO WIDTH SPACE}" for one in "@<]"}
 class AppriseDestination(Destination):
     """Calls Apprise, which blocks, in a thread of its own. The constructor raises ConfigError."""
 
-    def __init__(self, sink: str, settings: AppriseSink) -> None:
+    def __init__(self, sink: str, settings: AppriseSink, zone: tzinfo = UTC) -> None:
+        self._zone = zone
         self.give_up_s = settings.give_up_s
         self._sink = sink
         self._settings = settings
@@ -59,18 +61,18 @@ class AppriseDestination(Destination):
         if _TRACKER is None and len(service) > 1:
             raise ConfigError("this version of Apprise would repeat messages; use one sink for each recipient")
         service.retry = 0  # Apprise's own retries would replace the tracker
-        self._position = 0
+        self._current = 0, ""
         self._reached: set[object] = set()
-        """The recipients that have the notification at `_position`."""
+        """The recipients that have the notification with the position and id in `_current`."""
         self._thread = ThreadPoolExecutor(1, f"sink-{sink}")
 
     async def write(self, batch: Sequence[Notification]) -> int:
         (notification,) = batch
-        if notification.position != self._position:
-            self._position, self._reached = notification.position, set()
-        template = "{sink}" if notification.what in NOTICES else self._settings.title
-        title = " ".join(render(template, self._sink, notification, self._escaped).split())
-        text = message_text(self._settings.text, self._sink, notification, self._escaped)
+        if (current := (notification.position, message_id(self._sink, notification))) != self._current:
+            self._current, self._reached = current, set()
+        template = "{sink}" if notification.what in NOTICES or is_bare_test(notification) else self._settings.title
+        title = " ".join(render(template, self._sink, notification, self._escaped, self._zone).split())
+        text = message_text(self._settings.text, self._sink, notification, self._escaped, self._zone)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))
         return 1
 

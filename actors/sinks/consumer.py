@@ -18,7 +18,7 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from itertools import groupby, islice
 from typing import Literal, Self
 
@@ -36,6 +36,8 @@ LANES = 16
 """The number of concurrent writes to a destination that orders notifications by key."""
 MAX_DELIVER = 1 << 20
 """The `max_deliver` for a consumer's client, so that restarts during an outage create no dead letters."""
+SKIPPED = -1
+"""What `Destination.write` returns for a single notification that needs no delivery."""
 ERROR_CHARACTERS = 240
 ACKNOWLEDGE_S = 0.02
 """How long single acknowledgements are collected, because each report costs the broker a disk write."""
@@ -102,6 +104,14 @@ class Destination(abc.ABC):
     async def write(self, batch: Sequence[Notification]) -> int:
         """Write the batch, or at least its first notification, and return how many. Raises DeliveryError."""
 
+    async def flush(self) -> None:
+        """Store what must outlast the acknowledgement of the single notifications so far. Raises KittiwakeError."""
+        return
+
+    def discard(self, notification: Notification) -> None:
+        """Record that the consumer has given up on a notification without a position (`Consumer.add`)."""
+        return
+
     async def close(self) -> None:
         """Release the destination's connections."""
         return
@@ -118,6 +128,8 @@ class Progress(msgspec.Struct):
 
     state: Literal["starting", "running", "retrying", "paused", "failed", "disabled"] = "starting"
     delivered: int = 0
+    skipped: int = 0
+    """The number of notifications that were muted, or that are no alarms for a destination that takes only those."""
     failures: int = 0
     """The number of failed attempts."""
     dead_letters: int = 0
@@ -145,6 +157,22 @@ class Progress(msgspec.Struct):
             log.warning("%s: %s", name, text)
         self.failures += 1
         self.error, self.last_failure = text, time.time()
+
+
+class Retry:
+    """The delays before further attempts, which an operator can cut short."""
+
+    def __init__(self) -> None:
+        self._asked = asyncio.Event()
+
+    def now(self) -> None:
+        self._asked.set()
+        self._asked.clear()
+
+    async def wait(self, delay_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(delay_s):
+                await self._asked.wait()
 
 
 class Consumer:
@@ -176,6 +204,9 @@ class Consumer:
         self._written: deque[Notification] = deque()
         """The notifications that are written and not acknowledged yet."""
         self._has_written = asyncio.Event()
+        self._tasks = asyncio.TaskGroup()
+        self._writers: dict[int, asyncio.Task[None]] = {}
+        self.retry = Retry()
         self._failing: set[int] = set()
         self._dropped = self._gaps = 0
         self.expects_gap = False
@@ -194,9 +225,8 @@ class Consumer:
         self.progress.state = "running"
         sessions_lost, highest = self._client.sessions_lost, 0
         try:
-            async with self._client.notifications() as stream, asyncio.TaskGroup() as tasks:
-                acknowledging = tasks.create_task(self._keep_acknowledging())
-                writers: dict[int, asyncio.Task[None]] = {}
+            async with self._client.notifications() as stream, asyncio.TaskGroup() as self._tasks:
+                acknowledging = self._tasks.create_task(self._keep_acknowledging())
                 while notifications := await stream.take(1 << 16):
                     if self._client.sessions_lost != sessions_lost:
                         raise SessionError("the durable session has ended, or was restored from a backup")
@@ -204,31 +234,47 @@ class Consumer:
                     if not (notifications := [one for one in notifications if one.position > highest]):
                         continue
                     highest = notifications[-1].position
-                    is_keyed = self._destination.batch_size == 1  # otherwise save a call for each notification
-                    runs = groupby(notifications, self._destination.order_key) if is_keyed else [(None, notifications)]
-                    for key, run in runs:
-                        if (lane := hash(key) % LANES) not in self._lanes:
-                            self._lanes[lane], self._moved_s[lane] = deque(), time.monotonic()
-                            writers[lane] = tasks.create_task(self._drain(lane))
-                        self._lanes[lane].extend(run)
-                for task in (acknowledging, *writers.values()):
+                    self.add(notifications)
+                for task in (acknowledging, *self._writers.values()):
                     task.cancel()
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
             self._lanes.clear()
             with contextlib.suppress(KittiwakeError):  # the client or its session has ended
-                await self._acknowledge()
+                await self._acknowledge(self._destination.flush)
+
+    def add(self, notifications: list[Notification]) -> None:
+        """Queue notifications while `run` is running. Those without a position are not in the durable session."""
+        is_keyed = self._destination.batch_size == 1  # otherwise save a call for each notification
+        runs = groupby(notifications, self._destination.order_key) if is_keyed else [(None, notifications)]
+        for key, run in runs:
+            if (lane := hash(key) % LANES) not in self._lanes:
+                self._lanes[lane], self._moved_s[lane] = deque(), time.monotonic()
+                self._writers[lane] = self._tasks.create_task(self._drain(lane))
+            self._lanes[lane].extend(run)
+
+    async def flush(self) -> None:
+        """Repeat `Destination.flush` until it succeeds."""
+        while True:
+            try:
+                return await self._destination.flush()
+            except KittiwakeError as error:
+                self.progress.record_failure(self._name, error)
+                await asyncio.sleep(self._retry_s[0])
 
     async def _keep_acknowledging(self) -> None:
         while await self._has_written.wait():
             await asyncio.sleep(ACKNOWLEDGE_S)
-            await self._acknowledge()
+            await self._acknowledge(self.flush)
 
-    async def _acknowledge(self) -> None:
+    async def _acknowledge(self, flush: Callable[[], Awaitable[None]]) -> None:
         self._has_written.clear()
-        while self._written:
-            await self._written.popleft().ack()
+        count = len(self._written)  # the flush may not cover what is written meanwhile
+        await flush()
+        for _ in range(count):
+            if (one := self._written.popleft()).position:
+                await one.ack()
 
     def refresh(self) -> None:
         """Update the fields of `progress` that are computed on demand."""
@@ -281,6 +327,8 @@ class Consumer:
             except (ValueError, OverflowError) as error:  # after a restart, the same notification would raise it again
                 await self._handle_failure(lane, policy, batch, SuspectError(f"{type(error).__name__}: {error}"))
             else:
+                skipped, count = (1, 1) if count == SKIPPED else (0, count)
+                progress.skipped += skipped
                 policy.accepted(count)
                 self._count_incomplete(batch[:count])
                 for _ in range(count):
@@ -290,7 +338,7 @@ class Consumer:
                 else:
                     self._written.append(batch[0])
                     self._has_written.set()
-                self._record_progress(lane, batch[count - 1], count)
+                self._record_progress(lane, batch[count - 1], count - skipped)
         del self._lanes[lane]
 
     async def _handle_failure(
@@ -311,9 +359,14 @@ class Consumer:
         decision = policy.failed(error.failure, len(failed), time.monotonic(), error.retry_after_s)
         if decision.is_dead_letter:
             reason = str(error) if error.failure == "refused" else f"gave up: {error}"
-            await queue.popleft().reject(reason)
-            progress.record_failure(self._name, f"dead letter: {reason}")
-            progress.dead_letters += 1
+            if (head := queue.popleft()).position:
+                await head.reject(reason)
+                progress.dead_letters += 1
+            else:
+                self._destination.discard(head)
+                self._has_written.set()
+                progress.dropped += 1
+            progress.record_failure(self._name, f"{'dead letter' if head.position else 'dropped'}: {reason}")
             progress.last_loss = time.time()
             self._record_progress(lane, failed[0], 0)
         elif decision.delay_s:
@@ -321,7 +374,7 @@ class Consumer:
             self._failing.add(lane)
             if progress.state == "running":
                 progress.state = "retrying"
-            await asyncio.sleep(decision.delay_s)
+            await self.retry.wait(decision.delay_s)
 
     def _count_incomplete(self, written: list[Notification]) -> None:
         for one in written:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
@@ -19,6 +21,7 @@ TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
 MISSING = "?"
 """The placeholder for a value that the notification does not have."""
+TEST_PUBLISHER = "kittiwake-sink-test"
 
 NOTICES = {
     "restarted": "the rule has restarted without its state",
@@ -70,15 +73,35 @@ def iso_time(unix_s: float, precision: str = "seconds") -> str:
         return f"invalid time {unix_s:g}"
 
 
-def render(template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str) -> str:
+def _local_time(unix_s: float, zone: tzinfo) -> str:
+    if zone is not UTC:
+        with contextlib.suppress(ValueError, OverflowError, OSError):
+            return f"{datetime.fromtimestamp(unix_s, zone):%Y-%m-%d %H:%M:%S %Z}"
+    return iso_time(unix_s)
+
+
+def is_bare_test(notification: Notification) -> bool:
+    """Return whether this is a test without a reading, and thus without the values that a template expects."""
+    return notification.publisher == TEST_PUBLISHER and notification.attributes.keys() == {"test"}
+
+
+def render(
+    template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str, zone: tzinfo = UTC
+) -> str:
     """Replace each `{NAME}` in a template by its escaped value, in one pass. None lists all values."""
     values = dict(values_of(notification))
     if notification.number:
-        values |= {name: iso_time(at) for name, at in (("at", notification.at), ("since", notification.since)) if at}
+        values |= {
+            name: _local_time(at, zone) for name, at in (("at", notification.at), ("since", notification.since)) if at
+        }
     if template is None:
         text = f"{sink}: " + escape(", ".join(f"{name} = {_as_text(value)}" for name, value in values.items()))
     else:
-        values = {"sink": sink, "publisher": notification.publisher, "time": iso_time(time_of(notification))} | values
+        values = {
+            "sink": sink,
+            "publisher": notification.publisher,
+            "time": _local_time(time_of(notification), zone),
+        } | values
         text = _PLACEHOLDER.sub(
             lambda found: escape(_as_text(values.get(found[1]))) if found[1] else found[0][0], template
         )
@@ -86,15 +109,17 @@ def render(template: str | None, sink: str, notification: Notification, escape: 
 
 
 def message_text(
-    template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str
+    template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str, zone: tzinfo = UTC
 ) -> str:
     """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
+    if is_bare_test(notification):
+        return f"This is a test of the Kittiwake sink {escape(sink)}."
     if not notification.number:
-        return render(template, sink, notification, escape)
+        return render(template, sink, notification, escape, zone)
     values = values_of(notification)
     note = values.get(NOTE_ATTRIBUTE)
     if notification.what not in NOTICES:
-        text = render(template, sink, notification, escape)
+        text = render(template, sink, notification, escape, zone)
         return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
     subject = ", ".join(str(one) for one in (values.get(NAME_ATTRIBUTE, sink), values.get("key")) if one is not None)
     reason = note or (values.get("reason") if notification.what in ("ended", "full") else None)

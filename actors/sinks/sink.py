@@ -8,24 +8,34 @@ import logging
 import secrets
 import time
 import zlib
-from typing import Any
+from collections.abc import Awaitable, Callable
+from datetime import UTC
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
 from actors.connecting import internal_client, local_client
 from actors.extras import EXTRA_OF
-from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress
+from actors.sinks.alarms import AlarmSource
+from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
 from actors.sinks.files import read_setting
+from actors.sinks.muting import POLL_S, MutingDestination
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
+from cluster.conditions.recipients import expected_conditions, parse_sink_filter
 from cluster.config import Config
 from cluster.config.sinks import OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.coordinator.sinks import sink_signature
 from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedError, SessionError
+from cluster.folding.spans import zone_named
 from cluster.past import NOW, Past, split_past, with_past
 from cluster.users.names import INTERNAL_USER, prefix_of
 
-WINDOWS = {"webhook": 256, "apprise": 16, "postgres": 8192, "kafka": 4096}
+if TYPE_CHECKING:
+    from actors.sinks.alertmanager import AlertmanagerDestination
+
+WINDOWS = {"webhook": 256, "apprise": 256, "alertmanager": 256, "postgres": 8192, "kafka": 4096}
 """The receive window for each kind of destination. For those that write batches, it is two batches."""
 RESTART_S_MAX = 60.0
 """The longest delay before a failed sink starts again. Frequent refused logins would lock its user out."""
@@ -33,8 +43,8 @@ RESTART_S_MAX = 60.0
 log = logging.getLogger("kittiwake")
 
 
-def client_id_of(name: str, settings: Sink) -> str:
-    return f"{prefix_of(settings.user or INTERNAL_USER)}/{SESSION_PREFIX}{name}"
+def client_id_of(name: str, settings: Sink, prefix: str = SESSION_PREFIX) -> str:
+    return f"{prefix_of(settings.user or INTERNAL_USER)}/{prefix}{name}"
 
 
 def open_destination(name: str, settings: Sink, session: str | None) -> Destination:
@@ -43,15 +53,20 @@ def open_destination(name: str, settings: Sink, session: str | None) -> Destinat
     Args:
         session: The id of the sink's durable session, or None for a trial.
     """
+    zone = UTC if settings.timezone is None else zone_named(settings.timezone)
     try:
+        if settings.alertmanager is not None:
+            from actors.sinks.alertmanager import AlertmanagerDestination
+
+            return AlertmanagerDestination(name, settings.alertmanager, zone)
         if settings.webhook is not None:
             from actors.sinks.webhook import WebhookDestination
 
-            return WebhookDestination(name, settings.webhook)
+            return WebhookDestination(name, settings.webhook, zone)
         if settings.apprise is not None:
             from actors.sinks.apprise import AppriseDestination
 
-            return AppriseDestination(name, settings.apprise)
+            return AppriseDestination(name, settings.apprise, zone)
         if settings.postgres is not None:
             from actors.sinks.postgres import PostgresDestination
 
@@ -61,7 +76,9 @@ def open_destination(name: str, settings: Sink, session: str | None) -> Destinat
         assert settings.kafka is not None, "a sink without a destination"
         return KafkaDestination(name, settings.kafka)
     except ModuleNotFoundError as error:
-        extra = "webhooks" if settings.webhook is not None else EXTRA_OF.get(error.name or "", settings.kind)
+        extra = (
+            "webhooks" if settings.webhook or settings.alertmanager else EXTRA_OF.get(error.name or "", settings.kind)
+        )
         raise ConfigError(f"{error.name} is not installed: install Kittiwake with the extra `{extra}`") from error
 
 
@@ -84,6 +101,12 @@ class SinkRunner:
         self._retry_s = retry_s
         self._progress = Progress("starting" if settings.enabled else "disabled")
         self._consumer: Consumer | None = None
+        self._subscription: Subscription | None = None
+        """The configured subscription, once it is the only one."""
+        self._muting: MutingDestination | None = None
+        self._resend_failed_s: float | None = None
+        """Since when the active alarms cannot be sent to Alertmanager, on the monotonic clock."""
+        self.retry = Retry()
 
     @property
     def progress(self) -> Progress:
@@ -97,6 +120,10 @@ class SinkRunner:
         facts = {"kind": settings.kind, "filter": settings.filter, "client_id": client_id_of(self._name, settings)}
         row = {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
         row |= {"signature": sink_signature(self._name, settings, self._config), "has_queue": self._has_queue}
+        row["conditions"] = sorted(expected_conditions(parse_sink_filter(settings.filter)[0]))
+        row["held"] = 0 if self._muting is None else len(self._muting.held)
+        if row["state"] == "running" and self._resend_failed_s is not None:
+            row |= {"state": "retrying", "stalled_s": time.monotonic() - self._resend_failed_s}
         if row["state"] in ("starting", "failed"):  # without a consumer, assume that notifications wait
             row["stalled_s"] = time.monotonic() - self._failing[0]
         if row.get("last_loss") is not None:
@@ -114,15 +141,18 @@ class SinkRunner:
             except Exception as error:  # one sink's failure must not end the others
                 if not isinstance(error, KittiwakeError):
                     log.exception("sink %s has failed", self._name)
-                self._progress.record_failure(f"sink {self._name}", error)
+                self._record_failure(error)
                 self._progress.state = "failed"
             finished = self._progress.delivered + self._progress.dead_letters
             if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
                 delay_s = self._retry_s[0]
             if has_lasted or finished != self._failing[1]:
                 self._failing = time.monotonic(), finished
-            await asyncio.sleep(delay_s)
+            await self.retry.wait(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
+
+    def _record_failure(self, error: object) -> None:
+        self._progress.record_failure(f"sink {self._name}", error)
 
     def _client(self) -> Client:
         config, settings = self._config, self._settings
@@ -133,9 +163,13 @@ class SinkRunner:
             "expires": config.durable.expires_s_max,
             "max_deliver": MAX_DELIVER,
         }
+        return self._connect(SESSION_PREFIX, **options)
+
+    def _connect(self, prefix: str, **options: Any) -> Client:
+        config, settings = self._config, self._settings
         if settings.password_file is None:
-            return internal_client(config, SESSION_PREFIX + self._name, **options)
-        password, client_id = read_setting(settings.password_file), client_id_of(self._name, settings)
+            return internal_client(config, prefix + self._name, **options)
+        password, client_id = read_setting(settings.password_file), client_id_of(self._name, settings, prefix)
         return local_client(config, user=settings.user, password=password, client_id=client_id, **options)
 
     async def _deliver(self, client: Client) -> None:
@@ -151,10 +185,14 @@ class SinkRunner:
         expects_gap = is_other if current in held else past is not None and past.since != NOW
         self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
-            self._consumer = Consumer(f"sink {self._name}", client, destination, self._progress, self._retry_s)
+            jobs = await self._open_alarms(destination)
+            target = self._muting or destination
+            self._consumer = Consumer(f"sink {self._name}", client, target, self._progress, self._retry_s)
+            self._consumer.retry, self._subscription = self.retry, None
             self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if current in held else 0
             following = self._follow_filter(client, self._consumer, current, held)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
+            tasks += [asyncio.ensure_future(job()) for job in jobs]
             try:
                 done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
@@ -168,6 +206,40 @@ class SinkRunner:
                 await asyncio.gather(*tasks, return_exceptions=True)
                 self._consumer.refresh()
                 self._consumer = None
+
+    async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:
+        """Prepare a sink that may notify people of alarms, and return the jobs that run beside its consumer."""
+        settings = self._settings
+        if settings.postgres or settings.kafka:
+            return []
+        source = AlarmSource(self._config, settings, lambda: self._connect(f"_alarms/{secrets.token_hex(4)}/"))
+        client_id = client_id_of(self._name, settings)
+        self._muting = MutingDestination(client_id, destination, source, self._record_failure, settings.ignore_mutes)
+        await self._muting.load()
+        if settings.alertmanager is None:
+            return [self._keep_releasing]
+        resend = partial(cast("AlertmanagerDestination", destination).resend, source, self._muting)
+        return [self._keep_releasing, partial(self._keep_resending, resend, settings.alertmanager.resend_s)]
+
+    async def _keep_releasing(self) -> None:
+        while self._subscription is None:  # the consumer can catch up with only one subscription at a time
+            await asyncio.sleep(POLL_S)
+        assert self._muting is not None
+        assert self._consumer is not None
+        catch_up = partial(self._consumer.catch_up, self._subscription, lambda: self.has_backlog)
+        await self._muting.keep_releasing(self._consumer, catch_up)
+
+    async def _keep_resending(self, resend: Callable[[], Awaitable[None]], period_s: float) -> None:
+        while True:
+            try:
+                await resend()
+            except KittiwakeError as error:
+                self._record_failure(error)
+                self._resend_failed_s = self._resend_failed_s or time.monotonic()
+            else:
+                self._resend_failed_s = None
+                self.retry.now()  # the queue need not wait for its own next attempt
+            await self.retry.wait(period_s)
 
     async def _collect(self, client: Client, held: list[Subscription]) -> Subscription:
         """Return a subscription that matches at least what the sink asks for, without waiting for the destination.
@@ -211,7 +283,7 @@ class SinkRunner:
             if subscription is not current:
                 await consumer.catch_up(subscription, lambda: self.has_backlog)
                 await subscription.close()
-        self.has_previous_filter = False
+        self.has_previous_filter, self._subscription = False, current
         await current.take()  # returns no notifications, because the consumer reads them all
         raise RefusedError("the subscription has ended", code="closed")
 

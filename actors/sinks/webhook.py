@@ -8,6 +8,7 @@ import html
 import re
 import time
 from collections.abc import Sequence
+from datetime import UTC, tzinfo
 
 import msgspec
 from multidict import CIMultiDict
@@ -31,7 +32,8 @@ _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 class WebhookDestination(Destination):
     """Posts notifications to a webhook. The constructor raises ConfigError."""
 
-    def __init__(self, sink: str, settings: WebhookSink) -> None:
+    def __init__(self, sink: str, settings: WebhookSink, zone: tzinfo = UTC) -> None:
+        self._zone = zone
         self.give_up_s = settings.give_up_s
         self._sink = sink
         self._settings = settings
@@ -71,7 +73,9 @@ class WebhookDestination(Destination):
     def _body(self, identity: str, notification: Notification) -> bytes:
         settings = self._settings
         if settings.format != "json":
-            return _chat_message(settings.format, message_text(settings.text, self._sink, notification))
+            return _chat_message(
+                settings.format, message_text(settings.text, self._sink, notification, zone=self._zone)
+            )
         document = {
             "id": identity,
             "sink": self._sink,
@@ -83,7 +87,7 @@ class WebhookDestination(Destination):
         if settings.payload:
             document |= payload_fields(notification.content)
         if settings.text is not None:
-            document["text"] = message_text(settings.text, self._sink, notification)
+            document["text"] = message_text(settings.text, self._sink, notification, zone=self._zone)
         return msgspec.json.encode(document)
 
     async def close(self) -> None:

@@ -38,9 +38,12 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
 
 def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
     """Yield the path and the reason for each error in the sinks."""
+    from cluster.conditions.recipients import parse_sink_filter
+    from cluster.folding.spans import zone_named
     from cluster.folding.subscription import read_lifetime, read_subscription
     from cluster.language.context import names_in
     from cluster.language.filter import read_filter
+    from cluster.language.tree import attributes_of
     from cluster.past import split_past
 
     if len(config.sinks) > SINKS_MAX:
@@ -61,6 +64,12 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
             if sink.sends_payload and reads_output and not config.output.payloads:
                 reason = "needs output.payloads: true, because a sink that falls behind continues from the output"
                 yield ("sinks", name, sink.kind, "payload"), reason
+            tree, has_rule = parse_sink_filter(text)
+            if sink.alertmanager is not None and (has_rule or past or "condition" not in attributes_of(tree)):
+                yield path, "must select conditions, as `exists condition` does, without a rule or 'since'"
+            if sink.timezone is not None:
+                path = ("sinks", name, "timezone")
+                zone_named(sink.timezone)
         except FilterError as error:
             yield path, str(error)
 

@@ -17,11 +17,12 @@ SESSION_VARIABLE = "sink_session"
 OUTPUT_VARIABLE = "sink_output"
 """The context variable with a checksum of the `output.path` that the sink has last used. A restore deletes it."""
 SINKS_MAX = 100
-DESTINATIONS = ("webhook", "apprise", "postgres", "kafka")
+DESTINATIONS = ("webhook", "apprise", "alertmanager", "postgres", "kafka")
 REFUSING_STATUSES = (400, 413, 422)
 """The HTTP statuses that blame the request's content, so that a retry would fail too."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
+_LABEL = re.compile(r"(?!(alertname|severity|key|kind)\Z)[A-Za-z_][A-Za-z0-9_]*")
 _SQL_TYPE = re.compile(r"[A-Za-z][A-Za-z0-9_ ]*(\(\d+(, ?\d+)?\))?")
 _SQL_NAME_BYTES = 63
 
@@ -85,6 +86,29 @@ class AppriseSink(Settings, frozen=True):
     give_up_s: Seconds = 86_400.0
 
 
+class AlertmanagerSink(Settings, frozen=True):
+    """Keeps the active alarms of conditions firing in a Prometheus Alertmanager, and resolves them.
+
+    url: Alertmanager's address, such as `http://localhost:9093`.
+    url_file: A file with the URL, for a URL with a password.
+    text: The annotation `summary`, in which `{NAME}` stands for a value. null lists all values.
+    labels: Further labels with fixed values, such as the site's name.
+    headers_file: A file with further request headers, one `Name: value` per line.
+    ca_file: A PEM file with the CA certificates to trust. null uses the system's trust store.
+    resend_s: How often all active alarms are sent again, and thus how soon a restarted Alertmanager has them.
+    expires_s: How long an alert keeps firing while the sink is down.
+    """
+
+    url: str | None = None
+    url_file: File | None = None
+    text: str | None = None
+    labels: dict[str, str] = {}
+    headers_file: File | None = None
+    ca_file: File | None = None
+    resend_s: Seconds = 30.0
+    expires_s: Annotated[float, Meta(gt=0, le=1 << 25)] = 3600.0
+
+
 class PostgresSink(Settings, frozen=True):
     """Writes one row per notification, exactly once.
 
@@ -129,6 +153,8 @@ class Sink(Settings, frozen=True):
     password_file: A file with that user's secret.
     policy: What happens when the queue is full: `drop_oldest` never slows publishers, and `block` does.
     enabled: false stops the delivery, and keeps the queue.
+    timezone: The time zone of the times in a message's text, such as `Europe/Madrid`. null writes ISO 8601 in UTC.
+    ignore_mutes: true delivers muted alarms too, as PostgreSQL and Kafka sinks always do.
     """
 
     filter: str
@@ -140,6 +166,9 @@ class Sink(Settings, frozen=True):
     apprise: AppriseSink | None = None
     postgres: PostgresSink | None = None
     kafka: KafkaSink | None = None
+    alertmanager: AlertmanagerSink | None = None
+    timezone: str | None = None
+    ignore_mutes: bool = False
 
     @property
     def kind(self) -> str:
@@ -152,7 +181,9 @@ class Sink(Settings, frozen=True):
 
     @property
     def subscription(self) -> str:
-        return re.sub(r"^\*(?=\s|$)", "true", self.filter.strip())
+        from cluster.conditions.recipients import sink_subscription  # most commands need no filter parser
+
+        return sink_subscription(self.filter)
 
 
 def sink_of(client_id: str) -> str | None:
@@ -169,11 +200,20 @@ def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
         yield (), f"needs exactly one of {', '.join(DESTINATIONS)}"
     if (sink.user is None) != (sink.password_file is None):
         yield (), "user and password_file must be set together"
-    for key, section in (("webhook", sink.webhook), ("apprise", sink.apprise), ("postgres", sink.postgres)):
-        if section is not None and (section.url is None) == (section.url_file is None):
+    for key in ("webhook", "apprise", "alertmanager", "postgres"):
+        if (section := getattr(sink, key)) is not None and (section.url is None) == (section.url_file is None):
             yield (key,), "needs exactly one of url and url_file"
-    if sink.webhook is not None and not re.match("(?i)https?://", sink.webhook.url or "http://"):
-        yield ("webhook", "url"), "must begin with http:// or https://"
+        if section and key in ("webhook", "alertmanager") and not re.match("(?i)https?://", section.url or "http://"):
+            yield (key, "url"), "must begin with http:// or https://"
+    if sink.alertmanager is not None and not all(map(_LABEL.fullmatch, sink.alertmanager.labels)):
+        yield (
+            ("alertmanager", "labels"),
+            "a name has letters, digits and _, and is not alertname, severity, key or kind",
+        )
+    if sink.alertmanager is not None and sink.alertmanager.expires_s < 3 * sink.alertmanager.resend_s:
+        yield ("alertmanager", "expires_s"), "must be at least three times resend_s, or active alarms would expire"
+    if sink.timezone is not None and (sink.postgres or sink.kafka):
+        yield ("timezone",), "applies to the text of messages, which this destination does not get"
     if sink.webhook is not None and not re.match("(?i)http://", sink.webhook.proxy or "http://"):
         yield ("webhook", "proxy"), "must begin with http://"
     if sink.webhook is not None and None not in (sink.webhook.proxy, sink.webhook.proxy_file):

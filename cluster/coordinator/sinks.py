@@ -44,11 +44,18 @@ class SinkReports:
         }
         self._report = Report("", rows)
         self._heard_ms = 0
+        self._retries: set[str] = set()
+
+    def retry(self, name: str) -> None:
+        """Ask a sink to try again now, in the reply to the next report."""
+        self._retries |= self._report.sinks.keys() & {name}
 
     def answer(self, report: object = None) -> dict[str, Any]:
         """Store a report if one is given, and return the latest. Raises msgspec.ValidationError."""
         now_ms = self._shared.now_ms
+        orders = {}
         if report is not None:
+            orders["retry"], self._retries = sorted(self._retries), set()
             self._report, self._heard_ms = msgspec.convert(report, Report), now_ms
             self._record_queues()
         self._heard_ms = self._heard_ms or now_ms
@@ -60,7 +67,11 @@ class SinkReports:
         for row in sinks.values() if silent_ms > SILENT_MS else ():
             if row["state"] != "disabled":
                 row |= {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}
-        return {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
+        for row in sinks.values():
+            missing = [repr(one) for one in row.get("conditions", ()) if one not in self._shared.stored.conditions]
+            if missing and row["state"] != "disabled":
+                row["warning"] = f"there is no condition {' or '.join(missing)}, which its filter names"
+        return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
 
     def _has_queue(self, row: Mapping[str, Any]) -> bool:
         """Return whether a durable session collects what the sink's present settings ask for."""

@@ -79,7 +79,7 @@ class SinksScreen:
         try:
             async with asyncio.timeout(TEST_S):
                 payload = AttributePacker().pack(msgspec.json.decode(EXAMPLE))
-                return {"text": await send_example(asked.name, settings, payload)}
+                return {"text": await send_example(self._config, asked.name, settings, payload)}
         except TimeoutError:
             raise KittiwakeError(f"the destination has not answered within {TEST_S:g} s") from None
 

@@ -1,0 +1,67 @@
+"""Recognises the notifications that start and end alarms, and looks up which of a sink's alarms are active."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from actors.admin_client import open_admin
+from cluster.admin import Admin
+from cluster.client import Client, Notification
+from cluster.conditions.recipients import parse_sink_filter
+from cluster.config import Config
+from cluster.config.sinks import Sink
+from cluster.errors import KittiwakeError
+from cluster.helpers.turns import in_turns
+from cluster.language.printer import text_of
+from cluster.language.tree import attributes_of
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
+
+STARTS: Final = ("entered", "silent")
+SEARCH_S = 30.0
+
+_ENDED: Final = {"left": "entered", "back": "silent"}
+
+
+def kind_of(one: Notification) -> str | None:
+    """Return `entered` or `silent` for a notification that starts or ends such an alarm, otherwise None."""
+    kind = one.attributes.get("state") if one.what in ("retired", "full") else _ENDED.get(one.what, one.what)
+    return str(kind) if kind in STARTS else None
+
+
+def alarm_of(one: Notification) -> str | None:
+    """Return a name that the start and the end of an alarm share, or None for any other notification."""
+    if (kind := kind_of(one)) is None:
+        return None
+    return repr((one.publisher if one.publisher.startswith(PUBLISHER_PREFIX) else "", kind, one.per))
+
+
+class AlarmSource:
+    """Asks the cluster about one sink's alarms. Methods raise KittiwakeError.
+
+    Args:
+        connect: Returns a new client with the sink's login, and without its durable session.
+    """
+
+    def __init__(self, config: Config, settings: Sink, connect: Callable[[], Client]) -> None:
+        self._config = config
+        self._connect = connect
+        self._admin: Admin | None = None
+        self._filter, has_rule = parse_sink_filter(settings.filter)
+        self.misses_ends = not has_rule and bool(settings.user or attributes_of(self._filter) - {NAME_ATTRIBUTE})
+        """Whether the filter or the permission can select an alarm's start but not its end, as `temp > 20` does."""
+
+    async def admin(self) -> Admin:
+        self._admin = self._admin or await asyncio.to_thread(open_admin, self._config)
+        return self._admin
+
+    async def active(self) -> dict[str, Notification]:
+        """Return the starts of the conditions' active alarms that the sink selects, by `alarm_of`."""
+        text = f"({text_of(self._filter)}) and what in {STARTS}"
+        try:
+            async with asyncio.timeout(SEARCH_S), self._connect() as client:
+                subscription = await client.subscribe(text, policy="disconnect", initial="valid", wakes=False)
+                return {name: one async for one in in_turns(await subscription.caught_up()) if (name := alarm_of(one))}
+        except TimeoutError:
+            raise KittiwakeError(f"the cluster has not listed the active alarms within {SEARCH_S:g} s") from None

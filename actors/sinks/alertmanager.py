@@ -1,0 +1,110 @@
+"""The Alertmanager destination, which keeps the conditions' active alarms firing there and resolves them.
+
+Each start and end is posted at once. Alertmanager keeps alerts only in memory, and only until their `endsAt`, so all
+active alarms are also posted periodically. They come from the conditions' retained results, so the sink stores nothing,
+and a restart on either side or a lost notification is repaired by a later round.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from datetime import UTC, tzinfo
+from typing import Any
+
+import msgspec
+
+from actors.sinks.alarms import STARTS, AlarmSource, alarm_of, kind_of
+from actors.sinks.consumer import SKIPPED
+from actors.sinks.messages import TEST_PUBLISHER, iso_time, message_text
+from actors.sinks.muting import MutingDestination
+from actors.sinks.webhook import WebhookDestination
+from cluster.client import Notification
+from cluster.config.sinks import AlertmanagerSink, WebhookSink
+from cluster.wire.results import NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE
+
+PATH = "api/v2/alerts"
+ALERTS_PER_REQUEST = 500
+TEST_S = 120.0
+"""How long a test alert fires. Alertmanager sends nothing for one that ends within its `group_wait`."""
+
+Alert = dict[str, Any]
+
+
+class AlertmanagerDestination(WebhookDestination):
+    """Posts alerts to one Alertmanager. The constructor raises ConfigError."""
+
+    def __init__(self, sink: str, settings: AlertmanagerSink, zone: tzinfo = UTC) -> None:
+        super().__init__(sink, msgspec.convert(settings, WebhookSink, from_attributes=True), zone)
+        self._url = (self._url / PATH).with_query(self._url.query)
+        self._own = settings
+        self._firing: dict[str, Alert] = {}
+        self._severities: dict[object, str] = {}
+        """The conditions' present severities, which can differ from those in their earlier results."""
+        self._written: set[str] = set()
+        """The alarms that have started or ended since the latest round began, of which that round knows too little."""
+        self._posting = asyncio.Lock()
+
+    async def write(self, batch: Sequence[Notification]) -> int:
+        (one,) = batch
+        if one.publisher == TEST_PUBLISHER:
+            await self._post([self._alert(one) | {"endsAt": iso_time(time.time() + TEST_S)}])
+        elif (name := alarm_of(one)) is None:
+            return SKIPPED
+        else:
+            async with self._posting:
+                self._written.add(name)
+                if one.what in STARTS:
+                    self._severities.pop(one.attributes[NAME_ATTRIBUTE], None)  # this result may be newer
+                else:  # an earlier run of the sink may have fired it
+                    self._firing.setdefault(name, self._alert(one))
+                await self._change({name: one if one.what in STARTS else None})
+        return 1
+
+    async def resend(self, source: AlarmSource, muting: MutingDestination) -> None:
+        """Post all active alarms, and resolve those whose end has not arrived. Raises KittiwakeError."""
+        # A result is delivered before it is retained, so a recent start can be missing from the search.
+        recent, self._written = self._written, set()
+        self._severities = {one["name"]: one["severity"] for one in await (await source.admin()).conditions()}
+        active = await muting.unmuted(self._firing)
+        names = [*(active.keys() | (self._firing.keys() - recent))]
+        for at in range(0, len(names), ALERTS_PER_REQUEST):
+            async with self._posting:
+                part = names[at : at + ALERTS_PER_REQUEST]
+                await self._change({name: active.get(name) for name in part if name not in self._written})
+        if not names:
+            await self._post([])  # so that an outage is noticed before the first alarm
+
+    async def _change(self, starts: dict[str, Notification | None]) -> None:
+        """Fire the alarms that have a start, and resolve those with None."""
+        firing = {name: self._alert(one) for name, one in starts.items() if one is not None}
+        # The labels identify an alert, so one with another severity does not replace the earlier alert.
+        ended = [
+            old | {"endsAt": iso_time(time.time(), "milliseconds")}
+            for name in starts
+            if (old := self._firing.get(name)) and (name not in firing or firing[name]["labels"] != old["labels"])
+        ]
+        await self._post([*firing.values(), *ended])
+        for name in starts:
+            self._firing.pop(name, None)
+        self._firing |= firing
+
+    def _alert(self, one: Notification) -> Alert:
+        attributes, now_s = one.attributes, time.time()
+        condition = attributes.get(NAME_ATTRIBUTE) if one.number else TEST_PUBLISHER
+        labels = {
+            "alertname": condition,
+            "severity": self._severities.get(condition, attributes.get(SEVERITY_ATTRIBUTE)) or "warning",
+            "key": attributes.get("key", ""),
+            "kind": "silent" if kind_of(one) == "silent" else "when",
+        }
+        return {
+            "labels": self._own.labels | {name: str(value) for name, value in labels.items() if value != ""},
+            "annotations": {"summary": message_text(self._own.text, self._sink, one, zone=self._zone)},
+            "startsAt": iso_time(min(max(one.since or one.at, 0), now_s)),  # a device's clock can be wrong
+            "endsAt": iso_time(now_s + self._own.expires_s, "milliseconds"),
+        }
+
+    async def _post(self, alerts: list[Alert]) -> None:
+        await self._sender.post(self._url, msgspec.json.encode(alerts), self._headers)

@@ -1,0 +1,194 @@
+"""Holds back muted alarms in front of a destination.
+
+A muted alarm's start moves from the sink's queue to the coordinator's stored state, so it delays nothing behind it.
+If the alarm's end arrives meanwhile, neither is sent. Otherwise the start returns to the consumer when the mute ends.
+
+A crash may repeat a message, but loses none. A start is stored before it is acknowledged, and is marked as possibly
+sent before it is sent, so that its end is not withheld. When in doubt, an alarm is sent: a mute that the coordinator
+cannot report, or has no space for, has no effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable, Container, Sequence
+
+import msgspec
+
+from actors.sinks.alarms import STARTS, AlarmSource, alarm_of
+from actors.sinks.consumer import SKIPPED, Consumer, Destination
+from cluster.client import Notification
+from cluster.errors import KittiwakeError
+from cluster.helpers.turns import in_turns
+from cluster.mutes import CACHED_S, HeldAlarm, Mute, MuteState
+from cluster.wire.results import fact_attributes
+
+POLL_S = 0.5
+ASK_S, ASK_AGAIN_S = 2.0, 5.0
+"""How long an alarm waits for the list of mutes, and for how long the previous list is used if there is no reply."""
+
+
+class MutingDestination(Destination):
+    """Wraps a destination that takes one notification at a time.
+
+    Args:
+        sink: The sink's client id.
+        report: Records a failure for the operator.
+        ignores_mutes: Whether only to send the alarms that were held earlier.
+    """
+
+    def __init__(
+        self, sink: str, inner: Destination, source: AlarmSource, report: Callable[[object], None], ignores_mutes: bool
+    ) -> None:
+        self.give_up_s = inner.give_up_s
+        self.held: dict[str, HeldAlarm] = {}
+        self._sink = sink
+        self._inner = inner
+        self._source = source
+        self._report = report
+        self._ignores_mutes = ignores_mutes
+        self._state, self._fresh_until_s = MuteState(), -math.inf
+        self._unsaved: dict[str, HeldAlarm | None] = {}
+        self._released: dict[str, Notification] = {}
+        """The held starts that are back in the consumer's queue."""
+        self._checked: list[Mute] | None = None
+        """The mutes with which all held alarms were last compared."""
+        self._asking, self._saving = asyncio.Lock(), asyncio.Lock()
+
+    async def load(self) -> None:
+        """Read the alarms that earlier runs have held. Raises KittiwakeError."""
+        self._state = await self._ask(sink=self._sink)
+        self.held = self._state.held
+
+    def order_key(self, notification: Notification) -> object:
+        return self._inner.order_key(notification)
+
+    async def write(self, batch: Sequence[Notification]) -> int:
+        (one,) = batch
+        if (name := alarm_of(one)) is None:
+            return await self._inner.write(batch)
+        if await self._withholds(name, one):
+            return SKIPPED
+        count = await self._inner.write(batch)
+        self._set(name, None)
+        return count
+
+    async def _withholds(self, name: str, one: Notification) -> bool:
+        if not one.position:  # a released start, which its end may have overtaken
+            return self._released.get(name) is not one
+        if one.what not in STARTS:
+            held = self.held.get(name)
+            self._set(name, None)
+            return held is not None and not held.may_be_sent and one.what != "full"  # a loss of state is always news
+        await self._refresh()
+        if name in self.held:  # a redelivery, or a new alarm after an end that the sink's filter does not select
+            self._hold(name, one, self.held[name].may_be_sent)
+            return True
+        if not self._is_muted(one):
+            return False
+        if self._state.is_full:
+            self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
+            return False
+        self._hold(name, one, may_be_sent=False)
+        return True
+
+    def _hold(self, name: str, one: Notification, may_be_sent: bool) -> None:
+        payload = one.payload if one.content is None else one._payload
+        self._set(name, HeldAlarm(one._run, one.sequence, payload, one._rule_facts, may_be_sent))
+
+    def _is_muted(self, start: Notification) -> bool:
+        """Return whether an alarm began during a present mute. An earlier alarm may have been sent, so it passes."""
+        raised_s = max(start.time, start.at)
+        return any(one.from_s <= raised_s for one in self._mutes_of(start))
+
+    def _mutes_of(self, start: Notification) -> list[Mute]:
+        assert start._rule_facts is not None, "an alarm without a rule"
+        attributes = fact_attributes("", "", start._rule_facts) | start.attributes  # for the key of a sink's own rule
+        return [one for one in self._in_force() if one.covers(attributes)]
+
+    def _in_force(self) -> list[Mute]:
+        now_s = time.time()
+        return [] if self._ignores_mutes else [one for one in self._state.mutes if one.until_s > now_s]
+
+    async def unmuted(self, sent: Container[str]) -> dict[str, Notification]:
+        """Return the active alarms, except the unsent ones that are held or will be when the queue delivers them."""
+        active = await self._source.active()
+        await self._refresh()
+        return {name: one async for name, one in in_turns(active.items()) if name in sent or self._passes(name, one)}
+
+    def _passes(self, name: str, start: Notification) -> bool:
+        return self.held[name].may_be_sent if name in self.held else not self._is_muted(start)
+
+    def discard(self, notification: Notification) -> None:
+        self._set(str(alarm_of(notification)), None)
+
+    def _set(self, name: str, alarm: HeldAlarm | None) -> None:
+        if alarm is not None:
+            self.held[name] = self._unsaved[name] = alarm
+            self._checked = None
+        elif self.held.pop(name, None):
+            self._unsaved[name] = None
+            self._released.pop(name, None)
+
+    async def flush(self) -> None:
+        async with self._saving:
+            changes, self._unsaved = self._unsaved, {}
+            try:
+                if changes:
+                    self._state.is_full = (await self._ask(sink=self._sink, changes=changes)).is_full
+            except BaseException:
+                self._unsaved = changes | self._unsaved
+                raise
+
+    async def _ask(self, **request: object) -> MuteState:
+        return await (await self._source.admin())._mute_state(**request)
+
+    async def _refresh(self) -> None:
+        async with self._asking:
+            if (asked_s := time.monotonic()) >= self._fresh_until_s:
+                try:
+                    async with asyncio.timeout(ASK_S):
+                        self._state, self._fresh_until_s = await self._ask(), asked_s + CACHED_S
+                except (KittiwakeError, TimeoutError):  # the coordinator is being replaced
+                    self._fresh_until_s = time.monotonic() + ASK_AGAIN_S
+
+    async def keep_releasing(self, consumer: Consumer, catch_up: Callable[[], Awaitable[None]]) -> None:
+        """Return each held start to the consumer when its mutes have ended, until cancelled."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            try:
+                if self.held and (due := await self._due()):
+                    await self._release(due, consumer, catch_up)
+            except KittiwakeError as error:
+                self._checked = None
+                self._report(f"muted alarms cannot be released yet: {error}")
+
+    async def _due(self) -> dict[str, HeldAlarm]:
+        await self._refresh()
+        if self._checked == (mutes := self._in_force()):
+            return {}
+        self._checked = mutes
+        waiting = [(name, one) for name, one in self.held.items() if name not in self._released]
+        return {name: one async for name, one in in_turns(waiting) if not self._mutes_of(_start_of(one))}
+
+    async def _release(
+        self, due: dict[str, HeldAlarm], consumer: Consumer, catch_up: Callable[[], Awaitable[None]]
+    ) -> None:
+        active = await self._source.active() if self._source.misses_ends else None
+        await catch_up()  # an alarm's end may still be in the queue
+        await self._refresh()
+        starts = {}
+        async for name, held in in_turns(due.items()):
+            if self.held.get(name) is not held or self._mutes_of(start := _start_of(held)):
+                continue
+            if active is None or name in active:
+                starts[name] = self._released[name] = start if active is None else active[name]
+            self._set(name, msgspec.structs.replace(held, may_be_sent=True) if name in starts else None)
+        await consumer.flush()
+        consumer.add(list(starts.values()))
+
+
+def _start_of(held: HeldAlarm) -> Notification:
+    return Notification(held.run, held.sequence, held.payload, (), 0, _facts=held.facts)
