@@ -201,6 +201,8 @@ async def row_of(name: str, count: int, directory: str, options: argparse.Namesp
                 report(step)
         except (RuntimeError, OSError) as error:
             row["failure"] = repr(error)
+            for log in Path(directory).glob("stderr"):  # the directory is about to be deleted
+                print(log.read_text()[-8000:])
         if status is not None and name == OWN:
             try:  # also after a failure, which a dead slice would explain
                 row["recoveries"] = len((await status())["recoveries"])
