@@ -18,6 +18,7 @@ import msgspec
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
+from cluster.messages.conditions import RetiredDevice
 from cluster.messages.documents import (
     ClientList,
     ClusterStatus,
@@ -493,13 +494,17 @@ class Admin:
     async def retire(self, device: Mapping[str, bool | int | float | str], *, condition: str = "") -> int:
         """Delete the state that rules keep about a device, and return the number of rules affected.
 
-        With `condition`, only the state in that condition is deleted.
+        With `condition`, only the state in that condition is deleted. Otherwise the device also leaves the console.
         """
-        arguments: Document = {"action": "retire", "name": condition, "device": dict(device)}
+        arguments: Document = {"action": "retire", "name": condition, "device": dict(device), "at_s": time.time()}
         while (answer := await self._request("conditions", arguments))["rules"] is None:
             arguments["retirement"] = answer["retirement"]
             await asyncio.sleep(POLL_S)
         return int(answer["rules"])
+
+    async def retired(self) -> list[RetiredDevice]:
+        """Return the last 1,000 devices that `retire` has removed from all rules, each with the Unix time."""
+        return [RetiredDevice(*one) for one in (await self._request("conditions", {"action": "retired"}))["retired"]]
 
     async def _change_condition(self, arguments: Document) -> Document | None:
         """Request a change to a condition, wait until it has taken effect, and return the condition if it exists."""

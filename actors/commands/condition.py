@@ -140,6 +140,7 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
 
     The command affects conditions, shared rules and the rules of all clients. VALUE is a number, true, false or text;
     write id='"17"' for text that looks like a number. Exit code 1 if no rule has state for the device.
+    Without --only, the device also leaves the console's list until its next reading.
 
     \b
     kittiwake condition retire truck=T1
@@ -148,7 +149,8 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     values = dict(map(_attribute, device))
     rules = _ask(config_path, lambda admin: admin.retire(values, condition=name))
     if not rules:
-        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}")
+        listed = "" if name else "; if the console lists such a device, it is removed there"
+        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}{listed}")
     click.echo(f"retired in {rules} rule{'s' * (rules != 1)}")
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable
 from typing import Literal
 
@@ -25,6 +26,7 @@ from cluster.errors import ConfigError, ConnectionLostError, FilterError, Kittiw
 from cluster.interest.cards import SourceCard
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns
+from cluster.wire.content import Content, content_attributes
 
 log = logging.getLogger("kittiwake.web")
 
@@ -195,7 +197,10 @@ class Feed:
 
     def _take(self, notification: Notification) -> None:
         publisher, accepted_s = (notification.publisher, notification.instance), notification.time
-        for station, quantity, measurement in self._history.extractor.measurements(notification.attributes, accepted_s):
+        attributes = notification.attributes
+        if (content := notification._sent) and content.about:  # the SDK hides the mark of a will or a side topic
+            attributes = {**attributes, **content_attributes(Content(about=content.about), sys.maxsize)}
+        for station, quantity, measurement in self._history.extractor.measurements(attributes, accepted_s):
             if quantity in self._portal.city:
                 self._portal.city[quantity].take(station, measurement, publisher, accepted_s)
 

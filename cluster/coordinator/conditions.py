@@ -23,7 +23,7 @@ from cluster.coordinator.definitions import DefinitionList
 from cluster.coordinator.divisions import DivisionPlanner
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
-from cluster.coordinator.retirements import Retirements
+from cluster.coordinator.retirements import RETIRED_KEPT, Retirements
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
@@ -39,7 +39,7 @@ from cluster.messages import (
     Send,
     StartCondition,
 )
-from cluster.messages.conditions import Device, DeviceRetired, PartReport
+from cluster.messages.conditions import Device, DeviceRetired, PartReport, RetiredDevice
 from cluster.wire.frames import Define
 
 START_AGAIN_MS = 500
@@ -48,13 +48,15 @@ START_AGAIN_MS = 500
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the `conditions` operator request."""
 
-    action: Literal["define", "replace", "remove", "list", "retire"] = "list"
+    action: Literal["define", "replace", "remove", "list", "retire", "retired"] = "list"
     name: str = ""
     text: str = ""
     of: list[str] = []
     severity: str | None = None
     if_revision: str | None = None
     device: Device = {}
+    at_s: float = 0.0
+    """The Unix time of a request to retire a device."""
     retirement: int = 0
     """The id of an earlier request to delete a device's state (`retire`), to poll for its result.
 
@@ -175,6 +177,10 @@ class ConditionKeeper:
             check_device(command.device)
             self._list.check_retirement(Definition(command.name))
             number = self._retirements.start(command.device, command.name, self._shared.now_ms)
+            if not command.name:
+                stored = self._shared.stored
+                stored.retired = [*stored.retired, RetiredDevice(command.device, command.at_s)][-RETIRED_KEPT:]
+                self._shared.persist()
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
 
@@ -190,6 +196,8 @@ class ConditionKeeper:
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve `Admin.conditions` without waiting for the change to apply. Raises KittiwakeError or DecodeError."""
         command = msgspec.json.decode(arguments or b"{}", type=ConditionsCommand)
+        if command.action == "retired":
+            return {"retired": self._shared.stored.retired}
         if command.action == "retire":
             return self._retire_for_operator(command)
         if command.action == "remove":

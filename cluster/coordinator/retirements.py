@@ -15,6 +15,7 @@ from cluster.messages import Peer, Send
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 
 ASK_AGAIN_MS = 500
+RETIRED_KEPT = 1000
 RESULTS_KEPT = 64
 """How many finished requests are kept for operators, who poll for the result."""
 

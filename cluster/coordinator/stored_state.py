@@ -6,6 +6,7 @@ import msgspec
 
 from cluster.coordinator.target import Slots, Target, Worker
 from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
+from cluster.messages.conditions import RetiredDevice
 from cluster.mutes import HeldAlarm, Mute
 from cluster.view.assignment import Grid
 
@@ -86,6 +87,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """The mutes. Those that have ended are deleted when the next one is added."""
     held_alarms: dict[str, dict[str, HeldAlarm]] = {}
     """The muted alarms that each sink has yet to send, by the sink's client id and the alarm's name."""
+    retired: list[RetiredDevice] = []
+    """The devices that operators have retired most recently. The console removes them from its lists."""
 
     def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

@@ -15,6 +15,7 @@ from actors.web import users
 from actors.web.console import routes, sinks, watch
 from actors.web.console.key import new_key
 from actors.web.site import Site
+from cluster.client import connect
 from cluster.config import Config, config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
@@ -72,6 +73,13 @@ class ServedConsole:
     async def until_clients(self, prefix, count):
         while (await self.cluster.admin.clients(prefix))["total"] != count:
             await asyncio.sleep(0.01)
+
+
+@contextlib.asynccontextmanager
+async def console_for(broker):
+    site = Site(broker.config, lambda **options: connect(broker.url, **options), admin=broker.admin)
+    async with served(site) as url, aiohttp.ClientSession(url) as http:
+        yield ServedConsole(broker, broker.config, url, new_key(broker.config), http)
 
 
 @contextlib.asynccontextmanager

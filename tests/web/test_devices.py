@@ -1,8 +1,13 @@
 """The console's devices: the list, the topic tree, charts and gateways, for operators and for customers."""
 
 import contextlib
+import csv
+import itertools
+import sqlite3
+import time
 
 import aiohttp
+import msgspec
 import pytest
 
 from actors.web.console.devices import charts, directory, gateways, index, scanning, screen
@@ -10,15 +15,19 @@ from actors.web.console.key import new_key
 from actors.web.site import Site
 from cluster.client import connect
 from cluster.config import config_from
+from cluster.devices import device_name, message_kind
 from cluster.mqtt.packets import PubackPacket, PublishPacket
+from cluster.output.rows import Row, table_of
 from cluster.testing import LocalCluster
+from cluster.users.permission import EVERYTHING_ALLOWED
+from cluster.wire.content import About, Content, content_attributes
 from tests.support.brokers.edge import edge_broker
 from tests.support.brokers.gateway import gateway
 from tests.support.mqtt.device import Device
 from tests.support.web.browser import served
-from tests.web.console_site import ServedConsole, console_of
+from tests.web.console_site import ServedConsole, console_for, console_of
 from tests.web.fleet_site import set_users
-from tests.web.support import message, store
+from tests.web.support import STORED, message, store
 
 
 @pytest.fixture(autouse=True)
@@ -99,14 +108,109 @@ async def test_a_chart_has_any_number_in_reading_time_and_keeps_the_peaks(tmp_pa
     async with console_of(tmp_path) as console:
         assert not (await console.ask("device-chart", device="a", names=["t"]))["complete"]
         day = await chart_of(console, "a", "t", "on")
-        assert (max(day["t"]["highs"]), day["on"]["times"]) == (99, [])
+        assert (max(day["t"]["highs"]), day["on"]["states"]) == (99, ["true"])
         assert 10 <= len(day["t"]["times"]) <= 20
         assert day["step_s"] > 600
         assert (await chart_of(console, "a", "t", hours=1))["t"]["values"] == [1] * 7
         assert (await chart_of(console, "b", "t"))["t"]["values"] == [7]
         store(tmp_path, [(1, {"station": "b", "t": 8, "time": 1_400_000_000})])
-        both = await chart_of(console, "b", "t", "rssi")
+        misdated = await console.ask_until("device-chart", lambda one: one["complete"], device="b", names=["t"])
+        assert (misdated["misdated"], misdated["lines"][0]["values"]) == (True, [7, 8])
+        assert min(misdated["lines"][0]["times"]) > 1.6e9
+        await console.ask("device-chart", 400, device="b", period=[2, 1])
+        both = await chart_of(console, "b", "t", "rssi", period=[1.3e9, 1.6e9])
         assert (both["t"]["times"], both["t"]["values"], both["rssi"]["values"]) == ([1.4e9, 1.5e9], [8, 7], [-80])
+
+
+def marked(kind, **names):
+    return content_attributes(Content(about=About(kind, names), payload=b"a\nb"), 4096)
+
+
+@pytest.mark.parametrize("keys", [["station"], ["customer", "station"]])
+def test_the_vectorised_names_and_kinds_equal_the_definition(keys):
+    choices = {
+        "station": [None, "", "ñ", 2**63, 28.0, 1e15, 1e-7, True],
+        "customer": [None, "acme", 7],
+        "device": [None, "d"],
+        "topic": [None, "t", "spBv1.0/g/DDATA/n/d"],
+    }
+    marks = {}, marked("will"), marked("reading", station="s"), message("t", b'{"about":{"kind":"will"}}\n')
+    given = [mark | dict(zip(choices, one, strict=True)) for *one, mark in itertools.product(*choices.values(), marks)]
+    (rows,) = table_of(0, [Row(n, 1, "p", 1, n, None, 0, 0, one, [], []) for n, one in enumerate(given)]).to_batches()
+    for start in (0, 33):
+        found = scanning.with_devices(rows[start:], keys)
+        assert found["device"].to_pylist() == [device_name(one, keys) or "p" for one in given[start:]]
+        assert found["kind"].to_pylist() == list(map(message_kind, given[start:]))
+
+
+async def test_a_will_makes_a_device_offline_and_is_no_sign_of_life(tmp_path):
+    store(tmp_path, [(20, marked("will", station=name) | {"t": 0}) for name in ("p-3", "p-29", "p-100", "unknown")])
+    store(tmp_path, [(30, {"station": name, "t": 1, "iccid": 89}) for name in ("p-3", "p-29", "p-100")], slot=1)
+    later = marked("command", station="p-3") | {"t": 2}, marked("online", station="p-29"), {"station": "p-100"}
+    store(tmp_path, [(10, one) for one in later])
+    async with console_of(tmp_path) as console:
+        listed = await console.ask("devices", order="name")
+        assert (names(listed), listed["silent"]) == (["p-3", "p-29", "p-100"], 1)
+        dead, online, _ = listed["devices"]
+        assert dead["offline_s"] > dead["seen_s"] == online["seen_s"]
+        assert list(values(dead).items()) == [("t", "1"), ("iccid", "89")]
+        assert (await chart_of(console, "p-3", "t"))["t"]["values"] == [1]
+        assert (await console.ask("device-attributes"))["names"] == ["iccid", "station", "t"]
+
+
+async def test_a_brief_state_survives_merging_and_text_stays_text_in_the_csv(tmp_path, monkeypatch):
+    monkeypatch.setattr(charts, "POINTS_MAX", 20)
+    states = {50: "=1+1", 51: "ajar"}
+    store(tmp_path, [(n, {"station": "@a", "door": states.get(n, "shut"), "n": -(2**60) - 1}) for n in range(200)])
+    async with console_of(tmp_path) as console:
+        assert (await chart_of(console, "@a", "door"))["step_s"]
+        text = (await console.ask("device-csv", device="@a", names=["door", "n"]))["csv"]
+    cells = {(row["device"], row["value"]) for row in csv.DictReader(text.splitlines())}
+    assert cells == {("'@a", one) for one in ("'=1+1", "ajar", "shut", str(-(2**60) - 1))}
+
+
+@pytest.mark.full
+async def test_retiring_clears_the_row_and_the_alarms_of_one_device_and_survives_a_restart(tmp_path):
+    sections = {"device_key": ["customer", "station"], **STORED}
+    fridges = [{"customer": one, "station": "fridge", "serial": n, "t": 9} for n, one in enumerate(["a", "b", "c"])]
+    async with edge_broker(tmp_path, **sections) as broker, console_for(broker) as console:
+        for name, per in (("named", "customer, station"), ("serial", "serial"), ("shared", "station")):
+            await broker.admin.define(name, f"exists t then when t > 8 per {per}")
+        async with connect(broker.url) as client:
+            await client.publish_many(fridges)
+        await console.ask_until("devices", lambda one: one["total"] == 3)
+        alarms = (await console.ask_until("alarms", lambda one: one["active"] == 7))["alarms"]
+        assert sorted(one["condition"] for one in alarms if one["device"] == "a, fridge") == ["named", "serial"]
+        assert await console.ask("device-retire", device="a, fridge") == {"rules": 2}
+        assert names(await console.ask("devices")) == ["b, fridge", "c, fridge"]
+        await console.ask_until("alarms", lambda one: one["active"] == 5)
+        await broker.admin.retire({"serial": 1})
+        await broker.admin.retire({"serial": 2}, condition="serial")
+    directory.folder_of(broker.config).rename(tmp_path / "lost")
+    async with edge_broker(tmp_path, **sections) as broker, console_for(broker) as console:
+        assert names(await console.ask("devices")) == ["c, fridge"]
+        async with connect(broker.url) as client:
+            await client.publish(fridges[0])
+        await console.ask_until("devices", lambda one: names(one) == ["a, fridge", "c, fridge"])
+
+
+async def test_an_index_of_format_1_keeps_its_devices_and_loses_its_side_topics(tmp_path):
+    at_s = time.time() - 20 * 86_400
+    plug = {"station": ("plug", at_s + 9), "value": ("Offline", at_s + 9), "power": (5, at_s)}
+    records = [
+        ["plug", at_s + 9, "p", False, "tele/plug/LWT", ["station", "value"], None, 0, plug, False, []],
+        *([one, at_s, "p", False, one, ["topic"], None, 0, {"topic": (one, at_s)}] for one in ("cmnd/plug/POWER", "x")),
+    ]
+    async with edge_broker(tmp_path, mqtt={"payloads": [{"preset": "tasmota"}]}, **STORED) as broker:
+        path = directory._path_of(broker.config, 1, EVERYTHING_ALLOWED.receives, "station")
+        path.parent.mkdir(parents=True)
+        with contextlib.closing(sqlite3.connect(path)) as former, former:
+            former.execute("create table device (name text primary key, seen real, due real, words text, record blob)")
+            rows = [(*one[:2], msgspec.msgpack.encode(one)) for one in records]
+            former.executemany("insert into device values (?, ?, 0, '', ?)", rows)
+        async with console_for(broker) as console:
+            listed = (await console.ask("devices"))["devices"]
+    assert [(one["name"], one["seen_s"]) for one in listed] == [("plug", at_s), ("x", at_s)]
 
 
 async def test_bounds_are_kept_and_shown(tmp_path, monkeypatch):
@@ -154,9 +258,12 @@ async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):
         assert not [word for word in ("secret", "acme", "earlier") if word in str([listed, truck])]
         for user, expected in ((None, [1, 2, 3]), (acme, [3]), (bolt, [2])):
             assert (await chart_of(console, "truck", "temp", token=user))["temp"]["values"] == expected
-        for name in ("device", "device-chart", "device-message"):
+        for name in ("device", "device-chart", "device-csv", "device-message"):
             for hidden in ("secret", "earlier"):
                 assert "is listed" in (await console.ask(name, 400, token=bolt, device=hidden))["error"]
+        await console.ask("device-retire", 403, token=bolt, device="truck")
+        assert (await chart_of(console, "truck", "temp", token=bolt, period=[0, 1e10]))["temp"]["values"] == [2]
+        assert not {"secret", "earlier"} & set((await console.ask("device-attributes", token=bolt))["names"])
         assert "'past'" in (await console.ask("devices", 403, token=await console.log_in("portal")))["error"]
 
         set_users(tmp_path, {"customer": {"receive": "temp == 1", "past": "all"}})
@@ -172,13 +279,6 @@ async def test_without_an_output_the_list_names_the_setting(tmp_path):
     ):
         listed = await ServedConsole(cluster, config, url, new_key(config), http).ask("devices")
     assert (listed["total"], "output.path" in listed["note"]) == (0, True)
-
-
-@contextlib.asynccontextmanager
-async def console_for(broker):
-    site = Site(broker.config, lambda **options: connect(broker.url, **options), admin=broker.admin)
-    async with served(site) as url, aiohttp.ClientSession(url) as http:
-        yield ServedConsole(broker, broker.config, url, new_key(broker.config), http)
 
 
 @pytest.mark.slow

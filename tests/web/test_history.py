@@ -17,6 +17,7 @@ from statistics import fmean
 from zoneinfo import ZoneInfo
 
 import aiohttp
+import msgspec
 import pytest
 
 from actors.storage.users_file import write_users
@@ -26,6 +27,7 @@ from actors.web.site import Site
 from cluster.output.rows import Row, table_of
 from cluster.readings.reading import Reading
 from cluster.testing import LocalCluster
+from cluster.wire.content import About, Content, content_attributes
 from tests.support.web.browser import served
 from tests.support.web.history import ACCEPTED_US, START, config_of, reading, values, write
 
@@ -110,6 +112,15 @@ async def test_what_is_no_reading_or_beyond_a_limit_is_left_out(tmp_path, histor
     assert len(await history.latest("no2")) == 1
     assert await history.latest("secret") == []
     assert "as many stations" in caplog.text
+
+
+async def test_stations_are_named_by_the_device_key_and_a_will_is_no_reading(tmp_path, history):
+    will = content_attributes(Content(about=About("will")), 4096)
+    write(tmp_path, [reading(1, 4, customer="a"), reading(2, -20, customer="b"), reading(3, 0, customer="a") | will])
+    keyed = History(msgspec.structs.replace(history.config, device_key=("customer", "station")), ["no2"])
+    await keyed.catch_up()
+    assert {one.station: one.value for one in await keyed.latest("no2")} == {"a, Retiro": 4, "b, Retiro": -20}
+    keyed.close()
 
 
 async def test_visitors_see_only_what_the_pages_user_may_receive_now(tmp_path, history):

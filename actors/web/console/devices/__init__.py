@@ -4,7 +4,8 @@
     directory  keeps one index up to date for each distinct permission
     index      the SQLite file with each device's last values, its topics, and the gateways
     scanning   selects rows of the output by permission and device, in vectorised code
-    charts     reads a device's numbers from the output, newest first, and thins them
+    lookup     finds the device of an alarm, and the values that identify a device
+    charts     reads a device's values from the output, newest first, and thins them
     gateways   asks the cluster which gateways are connected
 
 See docs/reference/console-devices.md.

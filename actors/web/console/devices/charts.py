@@ -1,4 +1,4 @@
-"""Reads all numeric attributes of one device from the matched output, for its chart.
+"""Reads the numbers and states of one device from the matched output, for its chart.
 
 Indexing every number of every device would cost each cluster time and disk, for charts that are rarely opened. The
 output is scanned instead, newest rows first and for SCAN_S per request, so a long period appears piece by piece.
@@ -6,39 +6,65 @@ output is scanned instead, newest rows first and for SCAN_S per request, so a lo
 
 from __future__ import annotations
 
+import csv
+import io
+import re
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, tzinfo
 from typing import Final
 
-from actors.web.console.devices.index import VALUES_MAX
+from actors.web.console.devices.index import NAME_CHARACTERS, VALUES_MAX
 from actors.web.history.follower import VALUE_MAX
 from actors.web.history.index import OutputPosition
 from actors.web.output import open_output
 from cluster.config import Config
 from cluster.language.normal import NormalForm, Value
 from cluster.messages.documents import Document
+from cluster.payloads.presets import CLOCKS
 from cluster.reading_time import STAMPS, reading_time_s
+from cluster.readings.formulas import text_cell
+from cluster.readings.limits import label_of
 from cluster.wire.reserved import INTERNAL
+from cluster.wire.results import HIDDEN
 
 SCAN_S = 0.25
 POINTS_MAX = 1_000
 ALL_POINTS_MAX: Final = 10_000
 """Beyond this many points of one attribute, or of all attributes together, neighbouring points are merged."""
+STATES_MAX: Final = 12
+"""An attribute's further states are drawn as OTHER."""
+OTHER: Final = "(other)"
+SKEW_S: Final = 300
+"""A reading that arrives in a period is drawn at its arrival if it is dated outside it, and further off than this."""
+_MINOR: Final = re.compile(
+    r"(^|[._])(id|iccid|imei|imsi|serial|version|seq|uptime\w*|heap|rssi|snr|linkquality|wifi)($|[._])", re.IGNORECASE
+)
 
 
-def is_measured(name: str, value: Value, config: Config) -> bool:
-    """Return whether an attribute is a number that can be charted."""
-    if not isinstance(value, int | float) or isinstance(value, bool) or not abs(value) <= VALUE_MAX:
-        return False
-    names = config.web.readings
-    return name not in (names.station, names.time, "device", *STAMPS) and name not in INTERNAL
+def not_charted(config: Config) -> frozenset[str]:
+    """Return the attributes that name a device or date a reading."""
+    names = *config.device_keys, config.web.readings.time, "device", "topic", "edge.publisher"
+    return frozenset((*names, *STAMPS, *INTERNAL))
+
+
+def is_drawable(value: Value) -> bool:
+    return isinstance(value, str) or (value is not None and abs(value) <= VALUE_MAX)
+
+
+def usefulness(name: str, value: Value, names: Container[str], config: Config) -> tuple[bool, bool, bool, str]:
+    """Return a sort key: measurements, then states, then identifiers, clocks, diagnostics and a preset's duplicates."""
+    place = config.web.readings.latitude, config.web.readings.longitude
+    is_minor = name in CLOCKS or name in place or name.partition(".")[2] in names or bool(_MINOR.search(name))
+    is_minor |= value is None or (type(value) is int and abs(value) >= 10**9)
+    return is_minor, isinstance(value, str), isinstance(value, bool), name
 
 
 @dataclass(slots=True)
 class _Point:
-    """The readings of one attribute in one step of time."""
+    """The readings of one attribute in one step of time. Each state has its own point, so a brief one is not lost."""
 
     count: int
     total: float
@@ -46,27 +72,39 @@ class _Point:
     high: float
     accepted_s: float
     """When the first of them was accepted."""
+    last_s: float
+    is_misdated: bool
 
     def merge(self, other: _Point) -> None:
+        self.last_s, self.is_misdated = max(self.last_s, other.last_s), self.is_misdated or other.is_misdated
         self.count, self.total = self.count + other.count, self.total + other.total
         self.low, self.high = min(self.low, other.low), max(self.high, other.high)
         self.accepted_s = min(self.accepted_s, other.accepted_s)
 
 
+_Points = dict[tuple[int, str | None], _Point]
+"""Points by the number of their step, and their state. Numbers have the state None."""
+
+
 class DeviceChart:
-    """A device's numbers under one permission. It remembers which rows it has read. Use it in one thread at a time."""
+    """A device's values under one permission. It remembers which rows it has read. Use it in one thread at a time."""
 
     def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
         self._config, self._permitted, self._device = config, permitted, device
         self._read: dict[int, range] = {}
         self._step_ms = 1
-        self._series: defaultdict[str, dict[int, _Point]] = defaultdict(dict)
+        self._series: defaultdict[str, _Points] = defaultdict(dict)
+        self._states: defaultdict[str, set[str]] = defaultdict(set)
+        self._skipped = not_charted(config)
 
-    def advance(self, since_s: float, seen_s: float, ends: Mapping[int, OutputPosition]) -> bool:
+    def advance(
+        self, since_s: float, seen_s: float, ends: Mapping[int, OutputPosition], period: tuple[float, float]
+    ) -> bool:
         """Read further rows that were accepted from `since_s` on, and return whether all have been read.
 
         Args:
             seen_s: When the device's last row before `ends` was accepted. Later segments need not be opened.
+            period: The times to draw.
 
         Raises:
             OutputError, OSError: The output cannot be read.
@@ -75,7 +113,7 @@ class DeviceChart:
             return True
         from actors.web.console.devices import scanning
 
-        deadline_s, station = time.monotonic() + SCAN_S, self._config.web.readings.station
+        deadline_s, keys = time.monotonic() + SCAN_S, self._config.device_keys
         for slot in ends.keys() & output.slots().keys():
             segments = [
                 one
@@ -96,10 +134,10 @@ class DeviceChart:
                 else:
                     offsets = range(max(read.start - step, first), read.start)
                 # Read the whole step first, so that a failure does not leave rows to be counted twice.
-                for rows in list(scanning.readings_in(output, slot, offsets, self._permitted, station, self._device)):
+                for rows in list(scanning.readings_in(output, slot, offsets, self._permitted, keys, self._device)):
                     for attributes, accepted_s in scanning.timed_attributes(rows):
                         if accepted_s >= since_s:
-                            self._add(attributes, accepted_s)
+                            self._add(attributes, accepted_s, *period)
                 read = self._read[slot] = range(min(read.start, offsets.start), max(read.stop, offsets.stop))
                 if time.monotonic() > deadline_s:
                     return False
@@ -110,36 +148,72 @@ class DeviceChart:
         for points in self._series.values():
             for number in [number for number, point in points.items() if point.accepted_s < since_s]:
                 del points[number]
-        chosen = {name: sorted(self._series.get(name, {}).items()) for name in names}
-        is_merged = any(point.count > 1 for points in chosen.values() for _, point in points)
-        lines = [
-            {
-                "name": name,
-                "times": [(number * self._step_ms + self._step_ms // 2) / 1000 for number, _ in points],
-                "values": [point.total / point.count for _, point in points],
-                "lows": [point.low for _, point in points],
-                "highs": [point.high for _, point in points],
-            }
-            for name, points in chosen.items()
-        ]
-        return {"lines": lines, "step_s": self._step_ms / 1000 if is_merged else 0}
+        chosen = [point for name in names for point in self._series.get(name, {}).values()]
+        return {
+            "lines": [line for name in names for line in self._lines(name)],
+            "step_s": self._step_ms / 1000 if any(point.count > 1 for point in chosen) else 0,
+            "misdated": any(point.is_misdated for point in chosen),
+        }
 
-    def _add(self, attributes: Mapping[str, Value], accepted_s: float) -> None:
-        number = round(1000 * reading_time_s(attributes, accepted_s, name=self._config.web.readings.time))
+    def _lines(self, name: str) -> Iterator[Document]:
+        """Yield the line of an attribute's numbers, and that of its states, whose values are indexes into `states`."""
+        points = sorted(self._series.get(name, {}).items(), key=lambda entry: entry[1].last_s)
+        numbers = [(number, one) for (number, state), one in points if state is None]
+        if numbers or not points:
+            yield {
+                "name": name,
+                "times": [one.last_s if one.count == 1 else (at + 0.5) * self._step_ms / 1000 for at, one in numbers],
+                "values": [one.low if one.low == one.high else one.total / one.count for _, one in numbers],
+                "lows": [one.low for _, one in numbers],
+                "highs": [one.high for _, one in numbers],
+            }
+        if reports := [(one.last_s, state) for (_, state), one in points if state is not None]:
+            states = sorted({state for _, state in reports})
+            times, values = [at_s for at_s, _ in reports], [states.index(state) for _, state in reports]
+            yield {"name": name, "times": times, "values": values, "lows": values, "highs": values, "states": states}
+
+    def _add(self, attributes: Mapping[str, Value], accepted_s: float, from_s: float, to_s: float) -> None:
+        time_s = reading_time_s(attributes, accepted_s, name=self._config.web.readings.time)
+        is_misdated = not from_s <= time_s <= to_s and abs(time_s - accepted_s) > SKEW_S
+        time_s = accepted_s if is_misdated else time_s
+        if not from_s <= time_s <= to_s:
+            return
         for name, value in attributes.items():
-            if is_measured(name, value, self._config) and (name in self._series or len(self._series) < VALUES_MAX):
-                assert isinstance(value, int | float), "only numbers are measured"
-                _put(self._series[name], number // self._step_ms, _Point(1, value, value, value, accepted_s))
+            is_full = name not in self._series and len(self._series) >= VALUES_MAX
+            if is_full or name in self._skipped or name.startswith(HIDDEN) or value is None or not is_drawable(value):
+                continue
+            state, amount = (self._state(name, value), 0) if isinstance(value, bool | str) else (None, value)
+            point = _Point(1, amount, amount, amount, accepted_s, time_s, is_misdated)
+            _put(self._series[name], (round(1000 * time_s) // self._step_ms, state), point)
         while (sizes := list(map(len, self._series.values()))) and (
             max(sizes) > POINTS_MAX or sum(sizes) > ALL_POINTS_MAX
         ):
             self._step_ms *= 2
             for name, points in self._series.items():
                 wider = self._series[name] = {}
-                for number, point in points.items():
-                    _put(wider, number // 2, point)
+                for (number, state), point in points.items():
+                    _put(wider, (number // 2, state), point)
+
+    def _state(self, name: str, value: bool | str) -> str:
+        state, known = (label_of(value) or "")[:NAME_CHARACTERS], self._states[name]
+        if len(known) < STATES_MAX:
+            known.add(state)
+        return state if state in known else OTHER
 
 
-def _put(points: dict[int, _Point], number: int, point: _Point) -> None:
-    if points.setdefault(number, point) is not point:
-        points[number].merge(point)
+def _put(points: _Points, key: tuple[int, str | None], point: _Point) -> None:
+    if points.setdefault(key, point) is not point:
+        points[key].merge(point)
+
+
+def csv_of(device: str, chart: Document, zone: tzinfo) -> str:
+    """Return the points of a chart as CSV, in which no text can become a spreadsheet formula."""
+    text = io.StringIO()
+    writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
+    writer.writerow(["device", "attribute", "time", "step_s", "value", "low", "high"])
+    for line in chart["lines"]:
+        for time_s, *values in zip(line["times"], line["values"], line["lows"], line["highs"], strict=True):
+            cells = [text_cell(line["states"][values[0]]), "", ""] if "states" in line else values
+            at = datetime.fromtimestamp(time_s, zone).isoformat(timespec="milliseconds")
+            writer.writerow([text_cell(device), text_cell(line["name"]), at, chart["step_s"], *cells])
+    return text.getvalue()

@@ -7,31 +7,37 @@ has an index of its own, as in `history/`, which holds only the readings that ma
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import logging
 import math
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Executor
 from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
 
-from actors.web.console.devices.index import DeviceIndex, transaction
+from actors.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
 from actors.web.history import follower
 from actors.web.history.index import OutputPosition
 from actors.web.output import open_output
 from cluster.config import Config
+from cluster.connection_point.mqtt.payload_rules import topic_reader
+from cluster.devices import READING, device_name
 from cluster.errors import KittiwakeError
+from cluster.messages.conditions import RetiredDevice
+from cluster.payloads.presets import LOCATION_OR_WILL
 from cluster.users.permission import Permission
 
 T = TypeVar("T")
 log = logging.getLogger("kittiwake.web")
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 """Part of the file's name, so that a release with other tables builds its own index."""
+RETIRED_TIMEOUT_S: Final = 2.0
 FRESH_S = 2.0
 """Minimum time between two updates of an index."""
 PATIENCE_S = 0.3
@@ -42,6 +48,10 @@ def folder_of(config: Config) -> Path:
     return config.directory / follower.FOLDER / "devices"
 
 
+def _path_of(config: Config, *terms: object) -> Path:
+    return folder_of(config) / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
+
+
 def kept_since_s(config: Config) -> float:
     """Return the time before which devices, gateways and unused indexes are deleted."""
     return time.time() - config.web.history.raw_days * 86_400
@@ -50,7 +60,13 @@ def kept_since_s(config: Config) -> float:
 class Directory:
     """The devices that one `receive` filter admits. `writer` is the single thread that updates all directories."""
 
-    def __init__(self, config: Config, permission: Permission, writer: Executor) -> None:
+    def __init__(
+        self,
+        config: Config,
+        permission: Permission,
+        writer: Executor,
+        retired: Callable[[], Awaitable[list[RetiredDevice]]],
+    ) -> None:
         self.permitted = permission.receive_form
         self.clock_s = 0.0
         """The time up to which the index has every reading. A late index must not make devices look silent."""
@@ -60,8 +76,11 @@ class Directory:
         """Grows when rows have been added, so that a cached answer can be kept until then."""
         self.used_s = time.monotonic()
         self._config, self._writer = config, writer
-        terms = msgspec.json.encode([FORMAT, permission.receives, config.web.readings.station])
-        self._path = folder_of(config) / f"{hashlib.sha256(terms).hexdigest()[:16]}.sqlite"
+        self._path = _path_of(config, FORMAT, permission.receives, config.device_keys)
+        self._former_path = _path_of(config, 1, permission.receives, config.web.readings.station)
+        self._retired = retired
+        self._applied: set[str] = set()
+        """The retirements that were applied after the index had all earlier readings."""
         self._updating: asyncio.Task[None] | None = None
         self._updated_s = self._patient_until_s = -math.inf
         self._reading, self.scanning = asyncio.Lock(), asyncio.Lock()
@@ -104,6 +123,17 @@ class Directory:
                 log.warning("the index of devices is damaged and is being rebuilt; its file is kept as %s", kept)
             raise OSError(f"the index of devices cannot be used: {error}") from error
 
+    async def apply_retirements(self) -> None:
+        """Delete the retired devices. Raises OSError."""
+        clock_s = self.clock_s
+        with contextlib.suppress(KittiwakeError, TimeoutError):  # the list must work while the coordinator does not
+            async with asyncio.timeout(RETIRED_TIMEOUT_S):
+                retired = await self._retired()
+            new = [one for one in retired if repr(one) not in self._applied]
+            if new and await self.write(lambda index: index.retire(new)):
+                self.version += 1
+            self._applied = {repr(one) for one in retired if one.at_s < clock_s}
+
     async def _update(self) -> None:
         try:
             has_more = True
@@ -111,6 +141,7 @@ class Directory:
                 self.clock_s, has_added, has_more = await self.write(self._step)
                 self.version += has_added
                 self.is_filling, self.failure = has_more, ""
+            await self.apply_retirements()
         except (KittiwakeError, OSError) as error:
             if self.failure != str(error):
                 log.warning("the list of devices is not up to date: %s", error)
@@ -122,6 +153,10 @@ class Directory:
         config, oldest_s = self._config, kept_since_s(self._config)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
+        if not positions and self._former_path.exists() and not any(index.devices(1)):
+            with contextlib.suppress(sqlite3.DatabaseError), transaction(self._former_path) as former:
+                index.add(_real_devices(former, config))
+                index.add_gateways(former.gateways().items())
         if (output := open_output(config, lag_s / 2)) is None:
             return clock_s, False, False
         from actors.web.console.devices import scanning
@@ -133,10 +168,32 @@ class Directory:
                 continue
             first = max(first, unread[0].first)
             offsets = range(first, min(first + scanning.step_rows(output, slot, first, there.next), there.next))
-            batches = list(scanning.readings_in(output, slot, offsets, self.permitted, config.web.readings.station))
+            batches = list(scanning.readings_in(output, slot, offsets, self.permitted, config.device_keys))
             accepted_us = max((one.time_last_us for one in unread if one.first < offsets.stop), default=0)
-            index.add(scanning.sightings_in(batches), slot, OutputPosition(offsets.stop, accepted_us))
-            index.trim(oldest_s)
+            index.add(scanning.sightings_in(batches))
+            index.advance(slot, OutputPosition(offsets.stop, accepted_us))
             if rest := output.segments(slot, offsets.stop):
                 clock_s, has_more = min(clock_s, *(one.time_first_us / 1e6 for one in rest)), True
-        return clock_s, index.positions() != positions, has_more
+        if has_added := index.positions() != positions:
+            # A will may be read before its device's first reading, so keep devices without readings until the end.
+            index.trim(0 if has_more else oldest_s)
+        return clock_s, has_added, has_more
+
+
+def _real_devices(former: DeviceIndex, config: Config) -> Iterator[Sighting]:
+    """Yield the devices of an index of format 1, whose readings may have expired. It listed side topics too."""
+    reader = topic_reader(config)
+    for one in former.devices():
+        is_side = (
+            one.topic and (side := reader.meaning(one.topic).side) and side.kind not in (READING, LOCATION_OR_WILL)
+        )
+        # If the last message was no reading, the device was last seen with its newest other value.
+        earlier = [at_s for name, (_, at_s) in one.values.items() if name not in one.names]
+        if is_side and (one.name == one.topic or not earlier):
+            continue
+        values = {name: value for name, (value, _) in one.values.items()}
+        name = (device_name(values, config.device_keys) or one.name)[:NAME_CHARACTERS]
+        seen_s = max(earlier) if is_side else one.seen_s
+        for at_s in {min(at_s, seen_s) for _, at_s in one.values.values()}:
+            then = {name: value for name, (value, own_s) in one.values.items() if min(own_s, seen_s) == at_s}
+            yield Sighting(name, one.publisher, at_s, then, None, one.beats)

@@ -8,9 +8,10 @@ transaction. The file outlives the output's rows, so a device stays listed howev
 from __future__ import annotations
 
 import contextlib
+import re
 import sqlite3
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
@@ -21,8 +22,10 @@ from actors.web.coverage import OLD_S_MIN
 from actors.web.history.index import OutputPosition
 from actors.web.portal.series import HOUR_S
 from cluster.language.normal import Value
+from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.unread import KEPT_BYTES
-from cluster.wire.content import CONTENT, take_content
+from cluster.readings.limits import label_of
+from cluster.wire.content import CONTENT, about_of, take_content
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.reserved import INTERNAL
 from cluster.wire.results import HIDDEN
@@ -38,24 +41,29 @@ BEAT_S, BEATS = 10, 9
 PAGE_ROWS: Final = 50
 BATCH_ROWS = 100
 """Sightings added at once. Holding thousands of decoded devices would start full garbage collections."""
+AVAILABILITY: Final = ("will", "offline", "online")
+"""The kinds of message that change a device's state, although they are no readings."""
+PUBLISHER: Final = "publisher()"
+"""The publisher's name in the key of a rule."""
 
+Labels = tuple[str | None, ...]
 Order = Literal["silent", "newest", "name"]
 _ORDERS: Final = {
-    "silent": "due >= :clock, iif(due < :clock, seen, 0), name",
-    "newest": "seen desc, name",
-    "name": "name",
+    "silent": "due >= :clock, iif(due < :clock, seen, 0), place",
+    "newest": "seen desc, place",
+    "name": "place",
 }
 
 _SCHEMA: Final = """
 pragma journal_mode = wal;
 pragma synchronous = normal;
-create table if not exists device (name text primary key, seen real, due real, words text, record blob);
+create table if not exists device (name text primary key, seen real, due real, words text, place text, record blob);
 create table if not exists topic (name text, device text, seen real, primary key (name, device));
 create table if not exists gateway (name text primary key, seen real);
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 """
 _SEEN_AGAIN: Final = "on conflict do update set seen = max(seen, excluded.seen)"
-_FOUND: Final = "device.seen > :since and instr(words, :search) and (not :silent or due < :clock)"
+_FOUND: Final = "device.seen > max(:since, 0) and instr(words, :search) and (not :silent or due < :clock)"
 # "0" follows "/", so the range holds the topics below a level.
 _BELOW: Final = (
     "topic.seen > :since and topic.name >= :topic and topic.name < substr(:topic, 1, length(:topic) - 1) || '0'"
@@ -74,7 +82,7 @@ class Sighting(NamedTuple):
 
 
 class Device(msgspec.Struct, array_like=True):
-    """What is known of a device. Apart from `values` and `beats`, the fields describe its last publication."""
+    """What is known of a device. Apart from `values` and `beats`, the fields describe its last reading."""
 
     name: str
     seen_s: float = 0.0
@@ -90,6 +98,18 @@ class Device(msgspec.Struct, array_like=True):
     """The last value of each attribute, and when it arrived."""
     has_more_values: bool = False
     beats: list[int] = []
+    online_s: float = 0.0
+    offline_s: float = 0.0
+    """When it was last announced to be online, and offline."""
+
+    @property
+    def is_offline(self) -> bool:
+        return self.offline_s >= self.seen_s and self.offline_s > self.online_s
+
+    @property
+    def latest(self) -> dict[str, Value]:
+        """The last value of each attribute, and the publisher."""
+        return {name: value for name, (value, _) in self.values.items()} | {PUBLISHER: self.publisher}
 
     @property
     def last(self) -> dict[str, Value]:
@@ -105,9 +125,23 @@ class Device(msgspec.Struct, array_like=True):
     @property
     def due_s(self) -> float:
         """When the device becomes silent. The map draws a hollow marker after as many intervals."""
-        return self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
+        return 0 if self.is_offline else self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
 
-    def take(self, one: Sighting) -> None:
+    def take(self, one: Sighting) -> bool:
+        """Add a sighting, and return whether it is a reading."""
+        about = about_of({CONTENT: one.content})
+        if about is None or about.kind not in AVAILABILITY:
+            self._take_reading(one)
+            for name, value in about.names.items() if about else ():
+                self.values.setdefault(name, (value, one.seen_s))
+            return True
+        if about.kind == "online":
+            self.online_s = max(self.online_s, one.seen_s)
+        else:
+            self.offline_s = max(self.offline_s, one.seen_s)
+        return False
+
+    def _take_reading(self, one: Sighting) -> None:
         self.beats = sorted({*self.beats, *one.beats})[-BEATS:]
         names = [name for name in one.attributes if name not in INTERNAL and not name.startswith(HIDDEN)]
         for name in names:
@@ -140,9 +174,16 @@ class Search(NamedTuple):
     """A level of the topic tree with a slash at its end, or "" for the root."""
 
 
+_DIGITS: Final = re.compile(r"[0-9]+")
 _creating = threading.Lock()
 """SQLite does not wait for its own lock while it switches a new file to write-ahead logging."""
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(Device).decode
+
+
+def _row_of(one: Device) -> tuple[object, ...]:
+    words = f"{one.name}\n{one.topic}\n{one.publisher}".casefold()
+    place = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", one.name)  # truck-3 comes before truck-29
+    return one.name, one.seen_s, one.due_s, words, place, _encode(one)
 
 
 def _topic_of(one: Sighting) -> str:
@@ -175,11 +216,12 @@ class DeviceIndex:
     def positions(self) -> dict[int, OutputPosition]:
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
-    def add(self, sightings: Iterable[Sighting], slot: int, position: OutputPosition) -> None:
-        """Add the sightings in one exit point's log up to a position."""
+    def add(self, sightings: Iterable[Sighting]) -> None:
         rest = iter(sightings)
         while batch := list(islice(rest, BATCH_ROWS)):
             self._add(batch)
+
+    def advance(self, slot: int, position: OutputPosition) -> None:
         self._execute("replace into upto values (?, ?, ?)", (slot, *position))
 
     def _add(self, sightings: list[Sighting]) -> None:
@@ -190,18 +232,14 @@ class DeviceIndex:
         for one in sightings:
             if one.device not in devices:
                 devices[one.device] = Device(one.device)
-            devices[one.device].take(one)
-            if topic := _topic_of(one):
+            if devices[one.device].take(one) and (topic := _topic_of(one)):
                 topics.append((f"{topic}/", one.device, one.seen_s))
             if _is_forwarded(one):
                 gateways.append((one.publisher, one.seen_s))
         self._execute_many(
-            "insert into device values (?1, ?2, ?3, ?4, ?5) on conflict do update set (seen, due, words, record) = "
-            "(?2, ?3, ?4, ?5)",
-            (
-                (name, one.seen_s, one.due_s, f"{name}\n{one.topic}\n{one.publisher}".casefold(), _encode(one))
-                for name, one in devices.items()
-            ),
+            "insert into device values (?1, ?2, ?3, ?4, ?5, ?6) on conflict do update set (seen, due, words, record) = "
+            "(?2, ?3, ?4, ?6)",
+            map(_row_of, devices.values()),
         )
         self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", topics)
         self.add_gateways(gateways)
@@ -221,8 +259,28 @@ class DeviceIndex:
         return [table for table, most in ROWS_MAX.items() if self._count(table) >= most]
 
     def device(self, name: str) -> Device | None:
-        row = self._execute("select record from device where name = ?", (name,)).fetchone()
+        row = self._execute("select record from device where name = ? and seen", (name,)).fetchone()
         return None if row is None else _decode(row[0])
+
+    def devices(self, most: int = -1) -> Iterator[Device]:
+        return (_decode(one) for (one,) in self._execute("select record from device where seen limit ?", (most,)))
+
+    def by_values(self, attributes: Sequence[str]) -> dict[Labels, list[str]]:
+        """Group the devices' names by their last values of some attributes. This reads every device."""
+        found: dict[Labels, list[str]] = {}
+        for one in self.devices():
+            found.setdefault(tuple(map(label_of, map(one.latest.get, attributes))), []).append(one.name)
+        return found
+
+    def retire(self, retired: Sequence[RetiredDevice]) -> int:
+        """Delete the devices that have sent no reading since they were retired, and return their number."""
+        groups = {names: self.by_values(names) for names in {tuple(one.device) for one in retired}}
+        found = [
+            (name, at_s)
+            for device, at_s in retired
+            for name in groups[tuple(device)].get(tuple(map(label_of, device.values())), ())
+        ]
+        return self._execute_many("delete from device where name = ? and seen <= ?", found).rowcount
 
     def gateways(self) -> dict[str, float]:
         return dict(self._execute("select name, seen from gateway"))
@@ -247,7 +305,8 @@ class DeviceIndex:
                 count(distinct iif(due < :clock, device, null)) as silent, max(seen), count(*) over ()
             from (select substr(topic.name, length(:topic) + 1) as rest, device, due, topic.seen
                 from topic join device on device.name = device where {below} and {_FOUND})
-            where rest != '' group by level order by silent = 0, level limit {PAGE_ROWS}"""
+            where rest != '' group by level
+            order by silent = 0, rtrim(level, '0123456789'), length(level), level limit {PAGE_ROWS}"""
         return self._execute(statement, search._asdict()).fetchall()
 
     def _found(self, columns: str, search: Search, rest: str = "") -> list[Any]:

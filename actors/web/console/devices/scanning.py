@@ -5,23 +5,24 @@ Python sees only each device's newest rows, so the cost of a step depends little
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from actors.web.console.devices.index import BEAT_S, BEATS, NAME_CHARACTERS, Sighting
+from actors.web.console.devices.index import AVAILABILITY, BEAT_S, BEATS, NAME_CHARACTERS, Sighting
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in
 from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.devices import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.normal import NormalForm, Value
 from cluster.language.text import tree_of_text
 from cluster.output.evaluate import true_rows
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
-from cluster.wire.content import CONTENT
+from cluster.wire.content import CONTENT, About, about_of
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, PUBLISHER_PREFIX
 
@@ -30,6 +31,8 @@ STEP_BYTES: Final = 32 << 20
 """The maximum rows of one step, and their approximate maximum size in memory."""
 
 _Numbers = np.ndarray[Any, Any]
+_MARK: Final = r'^(?P<mark>..\{"about":.*\n)'
+"""The part of a content before its payload, if it has the mark that `about_of` reads."""
 _RESULTS: Final = tree_of_text(f"exists {DERIVED_ATTRIBUTE}")
 _RECORDS: Final = tree_of_text(" or ".join(f"exists {name}" for name in sorted(RECORD_ATTRIBUTES)))
 
@@ -41,17 +44,22 @@ def step_rows(output: Log, slot: int, first: int, stop: int) -> int:
 
 
 def readings_in(
-    output: Log, slot: int, offsets: range, permitted: NormalForm, station: str, device: str | None = None
+    output: Log, slot: int, offsets: range, permitted: NormalForm, keys: Sequence[str], device: str | None = None
 ) -> Iterator[pa.RecordBatch]:
-    """Yield the readings that match a permission, of all devices or of one, with their names in the column `device`."""
+    """Yield the readings that match a permission, with the columns `device` and `kind`.
+
+    Without `device`, yield those of all devices, and their wills and availability messages too.
+    """
+    kinds = pa.array([READING, *AVAILABILITY] if device is None else [READING])
     tree = tree_of_normal(permitted)
     for table in output.rows(slot, offsets.start, offsets.stop, ["publisher", "time_accepted", *ATTRIBUTE_COLUMNS]):
         for batch in filter(len, table.to_batches()):
-            rows = batch.append_column("device", _device_names(batch, station))
+            rows = with_devices(batch, keys)
             if device is not None and not len(rows := rows.filter(pc.equal(rows["device"], device))):
                 continue
             wanted = ~(np.asarray(pc.starts_with(rows["publisher"], PUBLISHER_PREFIX)) | true_rows(_RESULTS, rows))
             wanted &= ~(np.asarray(pc.equal(rows["publisher"], SERVER_CLIENT_ID)) & true_rows(_RECORDS, rows))
+            wanted &= np.asarray(pc.is_in(rows["kind"], kinds))
             if tree is not None:
                 wanted &= true_rows(tree, rows)
             if wanted.any():
@@ -69,7 +77,8 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
     if not batches:
         return
     (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
-    devices = _codes(rows["device"])
+    # Each kind counts as a device of its own here, so that a will neither hides a reading nor shortens the interval.
+    devices = _codes(rows["device"]) * (1 + len(AVAILABILITY)) + _codes(rows["kind"])
     kept = [_last_of(devices, _codes(_texts(rows, "topic")))]
     for kind in ATTRIBUTE_COLUMNS:
         bounds = rows[kind].offsets.to_numpy()
@@ -91,15 +100,38 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
         yield Sighting(name, publisher, seen_s, attributes, content, beats[begin:end].tolist())
 
 
-def _device_names(rows: pa.RecordBatch, station: str) -> pa.Array:
-    """Name each row's device by the first that it has: a station, a device, a topic, or the publisher's client id."""
-    names = pa.nulls(len(rows), pa.string())
-    named = [(name, kind) for name in (station, "device") for kind in ("strings", "integers", "numbers")]
-    for name, kind in [*named, ("topic", "strings"), ("edge.publisher", "strings")]:
-        if names.null_count:
-            found = pc.map_lookup(rows[kind], name, "first").cast(pa.string())
-            names = pc.coalesce(names, pc.if_else(pc.equal(found, ""), None, found))
-    return pc.utf8_slice_codeunits(pc.coalesce(names, rows["publisher"]), 0, NAME_CHARACTERS)
+def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
+    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `cluster/devices.py`.
+
+    A row without any name is listed under its publisher.
+    """
+    marks = pc.struct_field(pc.extract_regex(_texts(rows, CONTENT), _MARK), 0).dictionary_encode(null_encoding="encode")
+    abouts = [about_of({CONTENT: one}) or About(READING) for one in marks.dictionary.to_pylist()]
+
+    def marked(read: Callable[[About], str | None]) -> pa.Array:
+        return pa.array(map(read, abouts), pa.string()).take(marks.indices)
+
+    def part(name: str) -> pa.Array:
+        found = _texts(rows, name)
+        found = pc.if_else(pc.equal(found, ""), None, found)
+        if not found.null_count:
+            return found
+        integers = pc.map_lookup(rows["integers"], name, "first").cast(pa.string())
+        numbers = pc.map_lookup(rows["numbers"], name, "first").dictionary_encode()
+        numbers = pa.array(map(station_name, numbers.dictionary.to_pylist()), pa.string()).take(numbers.indices)
+        return pc.coalesce(found, integers, numbers, marked(lambda about: about.names.get(name) or None))
+
+    *parts, names = map(part, keys)
+    if names.null_count:
+        device, topic = map(part, FALLBACKS)
+        path = pc.replace_substring_regex(topic, SPARKPLUG_TYPE, r"\1")
+        names = pc.coalesce(names, pc.if_else(pc.equal(path, topic), None, path), device, topic)
+    for one in reversed(parts):
+        names = pc.coalesce(pc.binary_join_element_wise(one, names, ", "), one, names)
+    if names.null_count:
+        names = pc.coalesce(names, part("edge.publisher"), rows["publisher"])
+    rows = rows.append_column("device", pc.utf8_slice_codeunits(names, 0, NAME_CHARACTERS))
+    return rows.append_column("kind", marked(lambda about: about.kind))
 
 
 def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:

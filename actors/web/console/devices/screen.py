@@ -4,30 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Final, Literal
+from zoneinfo import ZoneInfo
 
 from msgspec import Meta
 
 from actors.background import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
-from actors.web.console.devices.charts import DeviceChart, is_measured
+from actors.web.console.devices.charts import DeviceChart, csv_of, is_drawable, not_charted, usefulness
 from actors.web.console.devices.directory import PATIENCE_S, Directory, folder_of, kept_since_s
 from actors.web.console.devices.gateways import Gateways
-from actors.web.console.devices.index import PAGE_ROWS, ROWS_MAX, Device, DeviceIndex, Order, Search
+from actors.web.console.devices.index import PAGE_ROWS, ROWS_MAX, VALUES_MAX, Device, DeviceIndex, Order, Search
+from actors.web.console.devices.lookup import DeviceLookup
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.watch import ClusterWatch
 from actors.web.site import Site
 from cluster.errors import KittiwakeError, RejectedError
+from cluster.folding.subscription import read_subscription
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import Value
 from cluster.language.printer import literal_text, text_of
 from cluster.language.tree import all_of, comparison
+from cluster.messages.conditions import Device as Identity
+from cluster.messages.conditions import RetiredDevice
 from cluster.messages.documents import Document
 from cluster.payloads.unread import KEPT_BYTES, format_that_reads
-from cluster.reading_time import STAMPS
+from cluster.reading_time import AHEAD_S
 from cluster.users.permission import EVERYTHING_ALLOWED
 
 KEPT_S = 0.9
@@ -41,9 +48,15 @@ CHARTS_MAX = 40
 VALUES_LISTED: Final = 4
 LINES_AT_FIRST: Final = 2
 LINES_MAX: Final = 6
+NAMES_KEPT_S: Final = 10.0
+"""How long the devices of a list of alarms are cached. Finding them may take a pass over the index."""
+SAMPLED_DEVICES: Final = 1_000
 LISTEN_S = 25.0
 LISTENERS_MAX: Final = 32
 LISTENERS_PER_USER: Final = 4
+
+
+_Time = Annotated[float, Meta(ge=0, le=1e11)]
 
 
 class _List(Body):
@@ -60,8 +73,10 @@ class _One(Body):
 
 class _Chart(_One):
     names: Annotated[tuple[str, ...], Meta(max_length=LINES_MAX)] | None = ()
-    """None chooses the device's first LINES_AT_FIRST numbers, so that a page need not wait to learn their names."""
+    """None chooses the device's first LINES_AT_FIRST values, so that a page need not wait to learn their names."""
     hours: Literal[1, 24, 168, 744] = 24
+    period: tuple[_Time, _Time] | None = None
+    """The start and end in Unix seconds, instead of `hours`."""
 
 
 class DevicesScreen:
@@ -70,16 +85,20 @@ class DevicesScreen:
             "devices": Route(self._list, _List, for_all=True),
             "device": Route(self._device, _One, for_all=True),
             "device-chart": Route(self._chart, _Chart, for_all=True),
+            "device-csv": Route(self._csv, _Chart, for_all=True),
+            "device-attributes": Route(self._attributes, for_all=True),
+            "device-retire": Route(self._retire, _One, changes=True),
             "device-message": Route(self._next_message, _One, for_all=True),
         }
         self._config, self._watch = site.config, watch
+        self._not_charted = not_charted(site.config)
         # One thread for each kind of long work, so that the console can never take more than two cores.
         self._writer = ThreadPoolExecutor(1, "devices", initializer=give_way)
         self._scanner = ThreadPoolExecutor(1, "charts", initializer=give_way)
-        self._everything = Directory(site.config, EVERYTHING_ALLOWED, self._writer)
+        self._everything = Directory(site.config, EVERYTHING_ALLOWED, self._writer, self._retired)
         self._directories = {EVERYTHING_ALLOWED.receives: self._everything}
         self._gateways = Gateways(site.config, self._everything)
-        self._charts: dict[tuple[Directory, float, str, int], DeviceChart] = {}  # least recently used first
+        self._charts: dict[tuple[Directory, float, str, object], DeviceChart] = {}  # least recently used first
         self._listeners: Counter[str] = Counter()
 
     async def run(self) -> None:
@@ -113,6 +132,9 @@ class DevicesScreen:
                 if path.stat().st_mtime < kept_since_s(self._config):
                     path.unlink()
 
+    async def _retired(self) -> list[RetiredDevice]:
+        return await self._watch.answers.get("retired", lambda: self._watch.admin().retired(), 2 * KEPT_S)
+
     # What the caller may see ---------------------------------------------------------------------------------------
 
     async def _directory(self, caller: Caller) -> Directory:
@@ -122,7 +144,7 @@ class DevicesScreen:
         if permission.receives not in self._directories:
             if len(self._directories) >= DIRECTORIES_MAX:
                 raise Unavailable("too many users have the list of devices open; try again in a minute")
-            self._directories[permission.receives] = Directory(self._config, permission, self._writer)
+            self._directories[permission.receives] = Directory(self._config, permission, self._writer, self._retired)
         directory = self._directories[permission.receives]
         await directory.refresh()
         return directory
@@ -177,6 +199,74 @@ class DevicesScreen:
 
         return await self._shared(caller, "counts", query) | {"gateways": await self._gateway_rows(caller)}
 
+    async def devices_of(
+        self, caller: Caller, keys: Sequence[Mapping[str, Value]]
+    ) -> list[tuple[str, dict[str, Value]] | None]:
+        """Return the name and last values of the device behind each rule key, or None if the caller sees none."""
+        since_s = time.time() - _past_s(caller)
+
+        def find(index: DeviceIndex) -> list[str | None]:
+            return list(map(DeviceLookup(index, self._config.device_keys).name_of, keys))
+
+        def describe(one: Device | None) -> tuple[str, dict[str, Value]] | None:
+            if one is None or one.seen_s <= since_s:
+                return None
+            return one.name, {name: value for name, (value, at_s) in one.values.items() if at_s > since_s}
+
+        with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
+            if keys and self._config.output.path is not None:
+                directory = await self._directory(caller)
+                asked = directory, directory.version, repr(keys)
+                names = await self._watch.answers.get(asked, lambda: directory.read(find), NAMES_KEPT_S)
+                return await directory.read(lambda index: [describe(index.device(name or "")) for name in names])
+        return [None] * len(keys)
+
+    async def identity(self, caller: Caller, name: str) -> Identity | None:
+        """Return the attribute values that select only this one of the caller's devices, if there are any."""
+
+        def query(index: DeviceIndex, search: Search) -> Document:
+            return {"key": DeviceLookup(index, self._config.device_keys).identity(_visible(index, name, search.since))}
+
+        with contextlib.suppress(Forbidden, RejectedError):
+            key: Identity | None = (await self._shared(caller, ("identity", name), query))["key"]
+            return key
+        return None
+
+    async def _attributes(self, caller: Caller, _: Body) -> Document:
+        """Return the most common attributes, for the alarm form to suggest."""
+
+        def query(index: DeviceIndex, search: Search) -> Document:
+            devices = index.devices(SAMPLED_DEVICES)
+            names = Counter(name for one in devices for name, (_, at_s) in one.values.items() if at_s > search.since)
+            return {"names": sorted(name for name, _ in names.most_common(VALUES_MAX))}
+
+        return await self._shared(caller, "attributes", query) if _past_s(caller) else {"names": []}
+
+    async def _retire(self, caller: Caller, asked: _One) -> Document:
+        """Delete a device's row and its state in all rules, also in conditions that know it by other attributes."""
+        if not _may_retire(caller):
+            raise Forbidden("retiring a device needs a role with `define: all`")
+        admin, directory = self._watch.admin(), await self._directory(caller)
+        rules = {one["name"]: read_subscription(one["text"], WIDEST_LIMITS)[1] for one in await admin.conditions()}
+
+        def find(index: DeviceIndex) -> dict[str, Identity | None]:
+            device, lookup = _visible(index, asked.device, 0), DeviceLookup(index, self._config.device_keys)
+            if (identity := lookup.identity(device)) is None:
+                raise RejectedError("no attribute tells this device from the others; use `kittiwake condition retire`")
+            pers = {
+                name: [getattr(one, "name", str(one)) for one in rule.per.parts]
+                for name, rule in rules.items()
+                if rule and rule.per
+            }
+            others = {name: lookup.own_key(device, per) for name, per in pers.items() if identity.keys() - per}
+            return others | {"": identity}  # the row goes last, so that a failed request can be repeated
+
+        keys = await directory.read(find)
+        affected = sum([await admin.retire(key, condition=name) for name, key in keys.items() if key])
+        self._watch.answers.discard("retired")
+        await directory.apply_retirements()
+        return {"rules": affected}
+
     async def _list(self, caller: Caller, asked: _List) -> Document:
         words = asked.search.strip().casefold()
 
@@ -202,26 +292,28 @@ class DevicesScreen:
             "gateways": found[:PAGE_ROWS],
             "more_gateways": len(found[PAGE_ROWS:]),
             "cut_off": [one["name"] for one in gateways if one["connected"] is False and one["name"] in used],
-            "station": self._config.web.readings.station,
+            "station": ", ".join(self._config.device_keys),
         }
 
     def _row(self, device: Device, search: Search, most: int | None = None) -> Document:
-        """Describe a device with its last values, numbers first. `most` also leaves out those that only identify it."""
-        names = self._config.web.readings
-        hidden = (names.station, names.time, "device", "topic", "edge.publisher", *STAMPS) if most else ()
-        values = [
-            {"name": name, "text": _text(value), "seen_s": seen_s, "charted": is_measured(name, value, self._config)}
+        """Describe a device with its last values, useful ones first. `most` leaves out those that only identify it."""
+        skipped = self._not_charted
+        shown = [
+            (name in skipped, usefulness(name, value, device.values, self._config), name, value, seen_s)
             for name, (value, seen_s) in device.values.items()
-            if seen_s > search.since and name not in hidden
+            if seen_s > search.since and not (most and name in skipped)
         ]
-        place = names.latitude, names.longitude
-        values.sort(key=lambda one: (not one["charted"], one["name"] in place, one["name"]))
+        values = [
+            {"name": name, "text": _text(value), "seen_s": seen_s, "charted": not is_skipped and is_drawable(value)}
+            for is_skipped, _, name, value, seen_s in sorted(shown)[:most]
+        ]
         return {
             "name": device.name,
             "seen_s": device.seen_s,
             "silent": device.due_s < search.clock,
             "gateway": device.publisher if device.is_forwarded else None,
-            "values": values[:most],
+            "offline_s": device.offline_s if device.is_offline else None,
+            "values": values,
         }
 
     async def _device(self, caller: Caller, asked: _One) -> Document:
@@ -241,20 +333,27 @@ class DevicesScreen:
                 async with asyncio.timeout(PATIENCE_S):
                     report = await self._watch.payloads()
                 problems = [one for one in (*report["samples"], *report["incomplete"]) if one["topic"] == topic]
-        return document | {"cut_off": [name for name in cut if name == document["gateway"]], "problems": problems}
+        return document | {
+            "cut_off": [name for name in cut if name == document["gateway"]],
+            "problems": problems,
+            "may_retire": _may_retire(caller),
+        }
 
     async def _chart(self, caller: Caller, asked: _Chart) -> Document:
-        """Return the period that ends when the device was last seen, so that a silent device has a chart too."""
+        """Return a chart. By default it ends when the device was last seen, so that a silent device has one too."""
+        if asked.period and asked.period[0] >= asked.period[1]:
+            raise RejectedError("the chart's period must end after it starts")
         directory, past_s = await self._directory(caller), _past_s(caller)
-        key = directory, past_s, asked.device, asked.hours
+        key = directory, past_s, asked.device, asked.period or asked.hours
 
         async def ask() -> Document:
             since_s = time.time() - past_s
             device, ends = await directory.read(lambda one: (_visible(one, asked.device, since_s), one.positions()))
             values = self._row(device, Search(since_s, directory.clock_s))["values"]
-            first = [one["name"] for one in values if one["charted"]][:LINES_AT_FIRST]
+            first = self._first_lines(device, [one["name"] for one in values if one["charted"]])
             names = first if asked.names is None else asked.names
-            since_s = max(since_s, device.seen_s - asked.hours * 3600)
+            period = asked.period or (device.seen_s - asked.hours * 3600, math.inf)
+            since_s = max(since_s, period[0] - (AHEAD_S if asked.period else 0))
             chart = self._charts.pop(key, None) or DeviceChart(self._config, directory.permitted, asked.device)
             self._charts[key] = chart
             if len(self._charts) > CHARTS_MAX:  # the permission with the most charts has to read one again
@@ -262,7 +361,7 @@ class DevicesScreen:
                 del self._charts[next(one for one in self._charts if one[0] is most)]
 
             def scan() -> Document:
-                is_complete = chart.advance(since_s, device.seen_s, ends)
+                is_complete = chart.advance(since_s, device.seen_s, ends, period)
                 return chart.document(names, since_s) | {"complete": is_complete}
 
             async with directory.scanning:
@@ -270,12 +369,22 @@ class DevicesScreen:
 
         return await self._watch.answers.get((key, asked.names), ask, KEPT_S)
 
+    def _first_lines(self, device: Device, names: list[str]) -> list[str]:
+        """Choose the attributes that a chart opens on. Text and minor attributes are a last resort."""
+        useful = [one for one in names if not any(usefulness(one, device.values[one][0], names, self._config)[:2])]
+        return useful[:LINES_AT_FIRST] or names[:1]
+
+    async def _csv(self, caller: Caller, asked: _Chart) -> Document:
+        if not (chart := await self._chart(caller, asked))["complete"]:
+            raise Unavailable("the chart is still being read; try again in a few seconds")
+        return {"csv": csv_of(asked.device, chart, ZoneInfo(self._config.web.readings.timezone))}
+
     async def _next_message(self, caller: Caller, asked: _One) -> Document:
         """Return the retained or next message on the device's topic, for clusters that store no payloads."""
         directory, since_s = await self._directory(caller), time.time() - _past_s(caller)
         device = await directory.read(lambda index: _visible(index, asked.device, since_s))
         # Several devices may share a topic.
-        identity = {name: device.last.get(name) for name in ("topic", self._config.web.readings.station, "device")}
+        identity = {name: device.last.get(name) for name in ("topic", *self._config.device_keys, "device")}
         if not device.topic:
             raise RejectedError("this device publishes attributes without a topic, and has no payload")
         if self._listeners[caller.name] >= LISTENERS_PER_USER or self._listeners.total() >= LISTENERS_MAX:
@@ -297,6 +406,10 @@ class DevicesScreen:
 def _past_s(caller: Caller) -> float:
     """Return the maximum age of the readings that the caller may see. Operators see all, as on the other screens."""
     return float("inf") if caller.is_operator else caller.permission.past_us / 1e6
+
+
+def _may_retire(caller: Caller) -> bool:
+    return caller.is_operator and caller.permission.defines == "all"
 
 
 def _visible(index: DeviceIndex, name: str, since_s: float) -> Device:

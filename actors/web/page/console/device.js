@@ -1,8 +1,10 @@
-// One device's page: its chart, its last values, and its last payload with the attributes that were read from it.
+// One device's page: its alarms, its chart, its last values, and its last payload with the attributes that were read from it.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
+import * as alarms from "./device-alarms.js";
 import { LINES_MAX, linesView } from "./device-chart.js";
+import { openDialog } from "./dialog.js";
 import { ago, clock, failureView, period, plural } from "./parts.js";
 import { Query, session } from "./session.js";
 
@@ -16,29 +18,35 @@ const FORMATS = {
 const device = new Query("device");
 const chart = new Query("device-chart");
 const awaited = new Query("device-message");
+const sheet = new Query("device-csv");
 let charted = "";
 
 /** Return a query's answer, unless that is about the device that was open before. @param {Query} query */
 const own = (query) => (query.answered?.device === chosen("device") ? query : null);
 const hours = () => Number(chosen("hours")) || 24;
+/** @returns {[number, number] | null} */
+const range = () => (chosen("to") ? [Number(chosen("from")), Number(chosen("to"))] : null);
+const request = () => ({ device: chosen("device"), names: chosen("lines") ? lines() : null, hours: hours(), period: range() });
 /** @returns {string[]} */
-const numeric = () => own(device)?.data?.values.flatMap((/** @type {any} */ one) => (one.charted ? [one.name] : [])) ?? [];
+const drawable = () => own(device)?.data?.values.flatMap((/** @type {any} */ one) => (one.charted ? [one.name] : [])) ?? [];
 
 /** Return the chosen attributes. The address has them as lines of text, and a single empty line for none. */
 function lines() {
-  const names = chosen("lines") ? chosen("lines").split("\n") : numeric().slice(0, 2);
-  return names.filter((name) => numeric().includes(name)).slice(0, LINES_MAX);
+  /** @type {string[]} */
+  const names = chosen("lines") ? chosen("lines").split("\n") : own(chart)?.data?.lines.map((/** @type {any} */ one) => one.name) ?? [];
+  return [...new Set(names)].filter((name) => drawable().includes(name)).slice(0, LINES_MAX);
 }
 
 export async function refresh() {
   const loaded = device.load({ device: chosen("device") });
-  // The server chooses the first lines as `lines` does, so a new page asks for its chart without waiting for the device.
+  // The server chooses the first lines, so a new page asks for its chart without waiting for the device.
   const isEarly = !own(device) && !chosen("lines");
-  if (isEarly) chart.load({ device: chosen("device"), names: null, hours: hours() });
+  if (isEarly) chart.load(request());
+  alarms.refresh(chosen("device"));
   await loaded;
   if (isEarly) return void (charted = "");
   const seenS = own(device)?.data?.seen_s;
-  const wanted = { device: chosen("device"), names: chosen("lines") ? lines() : null, hours: hours() };
+  const wanted = request();
   // A complete chart changes only with a new reading.
   const state = JSON.stringify([wanted, seenS]);
   if (!seenS || (state === charted && !chart.failure && chart.data?.complete)) return;
@@ -47,13 +55,34 @@ export async function refresh() {
 }
 
 /** Show whether a device reports. @param {any} one @param {string[]} cutOff the gateways that are cut off */
-export function stateView({ silent, gateway }, cutOff) {
-  return html`<span class="badge ${silent ? "bad" : "good"}">${silent ? "silent" : "reporting"}</span>
+export function stateView({ silent, offline_s, gateway }, cutOff) {
+  return html`<span class="badge ${silent ? "bad" : "good"}">${offline_s ? "offline" : silent ? "silent" : "reporting"}</span>
     ${cutOff.includes(gateway) ? html`<span class="badge warn">gateway cut off</span>` : nothing}`;
 }
 
 /** @param {string} name @param {string} text */
 export const pairView = (name, text) => html`<span><bdi>${name}</bdi> <bdi>${text}</bdi></span> `;
+
+/** @param {string} name */
+function retire(name) {
+  openDialog({
+    title: `Retire ${name}`,
+    fields: html`<p>The device leaves the list, and its alarms end. Its stored readings are kept, and it returns with its next reading.</p>`,
+    action: "Retire",
+    route: "device-retire",
+    request: () => ({ device: name }),
+    done: () => void (location.hash = link("devices")),
+  });
+}
+
+async function download() {
+  await sheet.load(request());
+  if (sheet.failure) return;
+  const href = URL.createObjectURL(new Blob(["\ufeff", sheet.data.csv], { type: "text/csv" })); // Excel needs the mark
+  const name = sheet.answered.device.replace(/[^\p{L}\p{N}]+/gu, "-").slice(0, 48);
+  Object.assign(document.createElement("a"), { href, download: `${name}.csv` }).click();
+  URL.revokeObjectURL(href);
+}
 
 export function view() {
   const one = own(device)?.data;
@@ -63,40 +92,69 @@ export function view() {
     ${one?.note ? html`<p class="answer warn">${one.note}</p>` : nothing}
     ${one ? html`
       <section class="card stack">
-        <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView(one, one.cut_off)}</h2>
+        <div class="controls">
+          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView(one, one.cut_off)}</h2>
+          ${one.may_retire ? html`<button @click=${() => retire(one.name)}>Retire…</button>` : nothing}
+        </div>
         <p class="muted">
           Last seen ${ago(one.seen_s)}, at ${clock(one.seen_s)}${one.gateway ? html`, through the gateway <bdi>${one.gateway}</bdi>` : nothing}.
+          ${one.offline_s ? `It was reported offline at ${clock(one.offline_s)}.` : nothing}
           ${one.interval_s ? `It usually reports ${one.interval_s > 10 ? "every" : "within"} ${period(one.interval_s)}.` : nothing}
         </p>
-        ${numeric().length ? chartView() : html`<p>It has sent no numbers to chart.</p>`}
       </section>
+      ${alarms.view(one.name)}
+      <section class="card stack">${drawable().length ? chartView(one.seen_s) : html`<p>It has sent no values to chart.</p>`}</section>
       <div class="columns">${valuesView(one)} ${messageView(one)}</div>` : nothing}`;
 }
 
-function chartView() {
+/** Show the fields for the start and the end of the chart, in the browser's time zone. @param {number} seenS */
+function rangeView(seenS) {
+  const end = 3600 * Math.ceil(seenS / 3600); // whole hours, or each new reading would overwrite what is being typed
+  const [from, to] = range() ?? [end - 3600 * (hours() + 1), end];
+  const field = (/** @type {string} */ title, /** @type {number} */ seconds) => html`<label>${title}
+    <input type="datetime-local" step="1" min="1970-01-02T00:00" name=${title} required
+      .value=${new Date(1000 * seconds).toLocaleString("sv").replace(" ", "T")}>
+  </label>`;
+  function show(/** @type {SubmitEvent} */ event) {
+    event.preventDefault();
+    const form = new FormData(/** @type {HTMLFormElement} */ (event.target));
+    const [from, to] = ["From", "To"].map((name) => String(Date.parse(String(form.get(name))) / 1000));
+    choose({ from, to });
+  }
+  return html`<form class="controls chart-range" @submit=${show}>
+    ${field("From", from)} ${field("To", to)} <button>Show this period</button>
+    <button type="button" ?disabled=${chart.outdated || !chart.data?.complete} @click=${download}>Download CSV</button>
+  </form>`;
+}
+
+/** @param {number} seenS */
+function chartView(seenS) {
   const [names, data] = [lines(), own(chart)?.data];
   const toggle = (/** @type {string} */ name) =>
     choose({ lines: (names.includes(name) ? names.filter((one) => one !== name) : [...names, name]).join("\n") || "\n" });
   if (data) data.drawn ??= data.lines.filter((/** @type {any} */ line) => line.times.length);
   return html`
     <div class="controls">
-      <div class="chips" role="group" aria-label="Attributes to chart">
-        ${numeric().map((name) => html`<button aria-pressed=${names.includes(name)} @click=${() => toggle(name)}
+      <div class="chips charted" role="group" aria-label="Attributes to chart">
+        ${drawable().map((name) => html`<button aria-pressed=${names.includes(name)} @click=${() => toggle(name)}
           ?disabled=${names.length >= LINES_MAX && !names.includes(name)}><bdi>${name}</bdi></button>`)}
       </div>
       <div class="tabs" role="group" aria-label="Period">
         ${PERIODS.map(([title, length]) =>
-          html`<button aria-pressed=${length === hours()} @click=${() => choose({ hours: String(length) })}>${title}</button>`)}
+          html`<button aria-pressed=${!range() && length === hours()} @click=${() => choose({ hours: String(length), from: "", to: "" })}>${title}</button>`)}
       </div>
     </div>
-    ${own(chart) ? failureView(chart) : nothing} ${data?.drawn.length ? linesView(data.drawn) : nothing}
+    ${own(chart) ? failureView(chart) : nothing} ${data?.drawn.length ? linesView(data.drawn, chart.answered.period, alarms.thresholds()) : nothing}
     <p class="muted">
-      ${!names.length ? "Choose attributes to chart."
+      ${chart.failure ? nothing : data && !names.length ? "Choose attributes to chart."
         : !data?.complete ? "Reading the stored publications, newest first…"
-        : data.drawn.length ? "The period ends when the device was last seen." : "No stored reading of this period has these attributes."}
+        : data.drawn.length ? `${range() ? "" : "The period ends when the device was last seen. "}Drag across the chart to zoom in.`
+        : "No stored reading of this period has these attributes."}
       ${data?.step_s ? `Each point is the mean of ${period(Math.ceil(data.step_s))}, with its range shaded.` : nothing}
+      ${data?.misdated ? "Some readings have a timestamp outside this period, and are drawn at the time of their arrival." : nothing}
       ${names.length >= LINES_MAX ? `A chart has at most ${LINES_MAX} lines.` : nothing}
-    </p>`;
+    </p>
+    ${rangeView(seenS)} ${own(sheet) ? failureView(sheet) : nothing}`;
 }
 
 /** @param {any} one */

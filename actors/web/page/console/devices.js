@@ -48,7 +48,7 @@ export function view() {
     ${failureView(list)}
     <p class="answer ${data.silent || data.note ? "warn" : data.total ? "good" : ""}">
       <b>${data.total ? `${data.silent ? count(data.silent) : "None"} of ${plural(data.total, "device")}.` : "No device is listed yet."}</b>
-      ${data.note || "A device is silent after two of its usual intervals without a reading, and at least two minutes."}
+      ${data.note}
     </p>
     <div class="devices ${hasTopics || data.gateways.length ? "with-side" : ""}">
       <div class="card stack">${controlsView()} ${tableView(data)}</div>
@@ -94,7 +94,8 @@ function tableView({ devices, found, page, pages, cut_off, station }) {
       <tbody>${devices.map(row)}</tbody>
     </table>
     <p class="muted">
-      A device is named by the attribute <code>${station}</code> or <code>device</code>, or else by its topic or client id.
+      A device is named by <code>${station}</code> or <code>device</code>, or else by its topic or client id.
+      It is silent once it is reported offline, or after two of its usual intervals without a reading, and at least two minutes.
     </p>`;
 }
 

@@ -1,0 +1,41 @@
+"""Finds the device that the key of a rule stands for, and the attribute values that single out a device."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
+
+from actors.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex
+from cluster.devices import FALLBACKS, device_name
+from cluster.language.normal import Value
+from cluster.messages.conditions import Device as Identity
+from cluster.readings.limits import label_of
+
+
+class DeviceLookup:
+    """Queries on an open index, whose devices are named by the attributes `keys`."""
+
+    def __init__(self, index: DeviceIndex, keys: Sequence[str]) -> None:
+        self._keys = keys
+        self._by_values = cache(index.by_values)
+
+    def name_of(self, key: Mapping[str, Value]) -> str | None:
+        """Return the name of the only device that can have these attribute values."""
+        if all(name in key for name in self._keys) and (name := device_name(key, self._keys)):
+            return name[:NAME_CHARACTERS]
+        found = self._by_values(tuple(key)).get(tuple(map(label_of, key.values())), []) if key else []
+        return found[0] if len(found) == 1 else None
+
+    def own_key(self, device: Device, attributes: Iterable[str]) -> Identity | None:
+        """Return those of the attributes that a device has, with their values, unless another device shares them."""
+        latest = device.latest
+        key = {name: value for name in attributes if (value := latest.get(name)) is not None}
+        return key if self.name_of(key) == device.name else None
+
+    def identity(self, device: Device) -> Identity | None:
+        """Return the values that name a device, with a further one if they would also select other devices."""
+        named = [self._keys] if self._keys[-1] in device.values else []
+        choices = named + [
+            (*self._keys, one) for one in (*FALLBACKS, "edge.publisher", PUBLISHER) if one in device.latest
+        ]
+        return next(filter(None, (self.own_key(device, one) for one in choices)), None)
