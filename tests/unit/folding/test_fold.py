@@ -127,13 +127,13 @@ def test_folds_share_a_budget() -> None:
     assert (point.keys, point.size) == (0, 0)
 
 
-def test_a_key_that_went_silent_is_forgotten_unless_it_is_expected_or_its_condition_holds() -> None:
+def test_a_silent_key_is_never_forgotten() -> None:
     fold = Fold(parse_query("when x > 1 silent 1h expect ('a') per k"), 0)
     for number, (name, x) in enumerate([("a", 0), ("b", 0), ("c", 5)]):
         fold.take(arrival_of(number, 0, {"k": name, "x": x}), {"k": name, "x": x}, 0)
     for day in range(1, 10):
         fold.advance(day * DAY * SECOND)
-    assert [key_values(key) for key in fold.rows] == [("a",), ("c",)]
+    assert [key_values(key) for key in fold.rows] == [("a",), ("b",), ("c",)]
 
 
 def test_current_tells_what_holds() -> None:

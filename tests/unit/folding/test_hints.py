@@ -36,7 +36,7 @@ def test_an_expression_that_is_never_true_gets_a_hint(condition, hint) -> None:
     "condition",
     [
         "temp - previous(temp) > 5",
-        "temp - told(temp) > 5",
+        "temp - told(temp) > 5 or temp > 30",
         "temp > last(limit)",
         "temp >= max(temp, 1h)",
         "temp - min(temp, 5m) > 5",
