@@ -13,7 +13,7 @@ import math
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from aiohttp import web
@@ -81,7 +81,7 @@ class Sessions:
         """Extend a new login on the other page to this one. Return its token, or "" if this page refuses the user."""
         first, gate = other._sessions[other_token], await self._users.gate()
         # A user whose `listeners` exclude this page must not be counted as a failed login.
-        here = replace(first.login, listener=self._listener)
+        here = first.login._replace(listener=self._listener)
         if isinstance(gate.current(here, time.time_ns() // 1_000_000), LoginRefused):
             return ""
         try:

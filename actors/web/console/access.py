@@ -66,7 +66,8 @@ class Caller:
     def scope(self) -> Hashable:
         """A key for cached answers. It differs between users, and changes with a user's permission."""
         one, guest = self.permission, self.session and self.session.login.guest
-        return self.has_users, one.user, one.identity, guest, one.role, one.receives, one.past, one.defines
+        rights = one.receives, one.past, one.defines, one.acknowledges
+        return self.has_users, one.user, one.identity, guest, one.role, rights
 
     @property
     def view_id(self) -> str:

@@ -15,7 +15,7 @@ from actors.web.console.access import Caller, error_text
 from actors.web.console.requests import Body, Route
 from actors.web.console.watch import ClusterWatch
 from cluster.errors import KittiwakeError
-from cluster.health import faults_in, faults_of
+from cluster.health import faults_in, faults_of, warnings_in
 from cluster.messages.documents import ClusterStatus, Document
 from cluster.users.names import owner_of
 
@@ -36,7 +36,7 @@ class HealthScreen:
             is_healthy = not faults_in(status)
         else:
             status = await self._watch.status()
-            is_healthy = not any(own_findings(status, caller))
+            is_healthy = all(one["level"] != "bad" for one in own_findings(status, caller))
         return {"state": status["state"], "lost": status["lost"], "healthy": is_healthy, "view": caller.view_id}
 
     async def _screen(self, caller: Caller, _: Body) -> Document:
@@ -83,3 +83,6 @@ def own_findings(status: ClusterStatus, caller: Caller) -> Iterator[Document]:
             texts.append(f"The sink {fault.name}, which forwards your data, does not deliver everything.")
     for text in dict.fromkeys(texts):
         yield {"level": "bad", "text": f"{text} The broker's operator can see why."}
+    for warning in warnings_in(status):
+        if warning.kind == "condition" and permission.may_define(warning.name):
+            yield {"level": "warn", "text": f"The condition {warning.name} skips readings.", "see": "alarms"}

@@ -4,7 +4,7 @@ import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
 import { acknowledgeManyButton, activeRows, alarmView } from "./alarm-rows.js";
 import * as editor from "./condition.js";
-import { muteButton, muteView } from "./mutes.js";
+import { muteButton, muteRows } from "./mutes.js";
 import { capital, count, failureView, plural, severityView, typed } from "./parts.js";
 import { Query, session } from "./session.js";
 
@@ -83,8 +83,8 @@ function pastView({ alarms: listed, more }) {
 }
 
 /** @param {any} answer */
-function mutesView({ mutes }) {
-  if (mutes.length) return html`<ul class="rows">${mutes.map(muteView)}</ul>`;
+function mutesView(answer) {
+  if (answer.mutes.length) return muteRows(answer);
   return html`<p>Nothing is muted. The button <i>Mute</i> is beside an alarm or a condition, and on a device's page.</p>`;
 }
 
@@ -109,6 +109,6 @@ function conditionView({ name, text, of, kind, user, state, reason, severity, sk
       ${reason ? html`<p class="bad">${reason}</p>` : nothing}
       ${skipped ? html`<p class="warn">Skipped ${plural(skipped, "reading")}: ${skipped_reason}</p>` : nothing}
     </div>
-    ${may_mute === false ? nothing : muteButton(name, { "All alarms of this condition": { condition: name } })}
+    ${may_mute ? muteButton(name, { "All alarms of this condition": { condition: name } }) : nothing}
   </li>`;
 }

@@ -202,10 +202,11 @@ function buttonsView(own) {
     session.redraw();
   }
   return html`
-    ${stored ? html`<p class="muted">After a change, an alarm stays active if its cause still holds. Removing the condition ends its alarms.</p>` : nothing}
+    ${stored ? html`<p class="muted">A new threshold, duration or filter keeps the alarms whose cause still holds.
+      Changing what identifies a device, or removing the condition, ends its alarms.</p>` : nothing}
     ${isOthers
-      ? html`<p class="answer warn">This condition belongs to <bdi>${stored.user}</bdi>. If you change it, it becomes yours,
-          and runs on all readings that you may receive.</p>`
+      ? html`<p class="answer warn">This condition belongs to <bdi>${stored.user}</bdi>. If you change it, it
+          runs on all readings that you may receive.</p>`
       : nothing}
     <div class="controls">
       <button class="primary">${saving.busy ? "Saving" : "Save"}</button>

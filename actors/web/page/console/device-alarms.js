@@ -3,7 +3,7 @@
 import { html, nothing } from "../vendor/lit-html.js";
 import { chosen, link } from "./address.js";
 import { acknowledgeManyButton, activeRows } from "./alarm-rows.js";
-import { muteButton, muteView } from "./mutes.js";
+import { muteButton, muteRows } from "./mutes.js";
 import { failureView, plural } from "./parts.js";
 import { Query } from "./session.js";
 
@@ -18,17 +18,16 @@ export const thresholds = () => (alarms.answered?.device === chosen("device") &&
 export function view(device) {
   if (alarms.answered?.device !== device) return nothing;
   if (!alarms.data) return failureView(alarms);
-  const { found, note, mutes, may_mute } = alarms.data;
+  const { found, note, may_mute } = alarms.data;
   const limits = thresholds().map(({ condition, attribute, operator, value }) => `${attribute} ${operator} ${value} (${condition})`);
   return html`<section class="card stack" aria-label="Alarms">
     <div class="toolbar">
       <h2 class=${found ? "bad" : ""}>${found ? plural(found, "active alarm") : note ? "Alarms" : "No active alarm"}</h2>
       <a href=${link("alarms", { show: "past", device })}>Past alarms</a>
       ${found ? acknowledgeManyButton(alarms) : nothing}
-      ${may_mute === false ? nothing : muteButton(device, { "All alarms of this device": { device } })}
+      ${may_mute ? muteButton(device, { "All alarms of this device": { device } }) : nothing}
     </div>
-    ${failureView(alarms)} ${note ? html`<p class="answer warn">${note}</p>` : nothing} ${activeRows(alarms)}
-    <ul class="rows">${mutes.map(muteView)}</ul>
+    ${failureView(alarms)} ${note ? html`<p class="answer warn">${note}</p>` : nothing} ${activeRows(alarms)} ${muteRows(alarms.data)}
     ${limits.length ? html`<p class="muted">Thresholds: <bdi>${limits.join(", ")}</bdi></p>` : nothing}
   </section>`;
 }

@@ -43,4 +43,4 @@ export function openDialog({ title, fields, action, route, request, done }) {
   show();
 }
 
-export const noteField = html`<label>Note (optional) <input name="note" maxlength="200" autocomplete="off"></label>`;
+export const noteField = html`<label>Note (optional) <input name="note" maxlength="500" autocomplete="off"></label>`;

@@ -31,8 +31,11 @@ export function muteButton(subject, targets) {
   return html`<button @click=${open}>Mute<span class="spoken"> ${subject}</span></button>`;
 }
 
-/** @param {any} mute */
-export function muteView({ id, condition, device, until_s, by, note, may_mute }) {
+/** @param {{mutes: any[], may_acknowledge: boolean}} answer that of `alarms` */
+export const muteRows = ({ mutes, may_acknowledge }) => html`<ul class="rows">${mutes.map((one) => muteView(one, may_acknowledge))}</ul>`;
+
+/** @param {any} mute @param {boolean} mayEnd */
+function muteView({ id, condition, device, until_s, by, note }, mayEnd) {
   const subject = `${condition || "all alarms"} of ${device || "all devices"}`;
   const fields = html`<p>The alarms that this mute has held back are sent now, if they are still active.</p>`;
   const open = () => openDialog({ title: `Unmute ${subject}`, fields, action: "Unmute", route: "alarm-unmute", request: () => ({ id }) });
@@ -41,6 +44,6 @@ export function muteView({ id, condition, device, until_s, by, note, may_mute })
       <p>Muted: <b><bdi>${subject}</bdi></b></p>
       <p class="origin">Until ${clock(until_s)}${by ? html`, by <bdi>${by}</bdi>` : nothing}${note ? html`: <bdi>${note}</bdi>` : nothing}</p>
     </div>
-    <button ?hidden=${may_mute === false} @click=${open}>Unmute<span class="spoken"> ${subject}</span></button>
+    <button ?hidden=${!mayEnd} @click=${open}>Unmute<span class="spoken"> ${subject}</span></button>
   </li>`;
 }

@@ -40,6 +40,7 @@ function sinkView(sink, place) {
   const { name, kind, filter, queued, lag_s, delivered, dropped, gaps, unsent, letters, error, last_failure } = sink;
   const numbers = {
     Queued: count(queued),
+    ...(sink.held ? { "Muted alarms": count(sink.held) } : {}),
     "Oldest waits": lag_s >= 1 ? period(lag_s) : "–",
     Delivered: count(delivered),
     "Last delivery": sink.last_success ? ago(sink.last_success) : "–",
