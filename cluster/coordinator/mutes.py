@@ -6,7 +6,7 @@ import msgspec
 
 from cluster.conditions.definition import UNRESTRICTED, check_device
 from cluster.coordinator.shared import SharedState
-from cluster.errors import KittiwakeError
+from cluster.errors import RefusedError
 from cluster.mutes import HeldAlarm, Mute, MuteState
 
 MUTES_MAX = 2000
@@ -32,14 +32,16 @@ class MuteKeeper:
         self._measure()
 
     def answer(self, arguments: bytes) -> MuteState:
-        """Serve a MuteRequest. Raises KittiwakeError or msgspec.DecodeError."""
+        """Serve a MuteRequest. Raises RefusedError or msgspec.DecodeError."""
         request, stored = msgspec.json.decode(arguments, type=MuteRequest), self._shared.stored
         held = stored.held_alarms.get(request.sink, {})
         if request.add is not None:
             self._add(request.add)
         elif request.remove is not None:
             if all(one.id != request.remove for one in stored.mutes):
-                raise KittiwakeError(f"there is no mute {request.remove!r}; `kittiwake alarm mutes` lists them")
+                raise RefusedError(
+                    f"there is no mute {request.remove!r}; `kittiwake alarm mutes` lists them", code="unknown"
+                )
             stored.mutes = [one for one in stored.mutes if one.id != request.remove]
         elif request.changes:
             stored.held_alarms[request.sink] = {name: one for name, one in (held | request.changes).items() if one}
@@ -65,13 +67,15 @@ class MuteKeeper:
         if new.device:
             check_device(new.device)
         if new.condition and new.condition not in stored.conditions:
-            raise KittiwakeError(f"there is no condition {new.condition!r}")
+            raise RefusedError(f"there is no condition {new.condition!r}", code="unknown")
         if not 0 < new.until_s - new.from_s <= DAYS_MAX * 86_400:
-            raise KittiwakeError(f"a mute must end in the future, and within {DAYS_MAX} days")
+            raise RefusedError(f"a mute must end in the future, and within {DAYS_MAX} days", code="mute")
         if max(len(new.note), len(new.by)) > NOTE_CHARACTERS:
-            raise KittiwakeError(f"a mute's note and author have at most {NOTE_CHARACTERS} characters each")
+            raise RefusedError(f"a mute's note and author have at most {NOTE_CHARACTERS} characters each", code="mute")
         mutes = [one for one in stored.mutes if one.until_s > new.from_s]
         scopes = [one.scope for one in mutes if UNRESTRICTED not in (one.scope, new.scope)]
         if max(len(mutes), 2 * len(scopes)) >= MUTES_MAX or scopes.count(new.scope) >= SCOPE_MUTES_MAX:
-            raise KittiwakeError("there are too many mutes; end some, or mute a condition instead of its devices")
+            raise RefusedError(
+                "there are too many mutes; end some, or mute a condition instead of its devices", code="too_many"
+            )
         stored.mutes = [*mutes, new]

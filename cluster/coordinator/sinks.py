@@ -60,6 +60,7 @@ class SinkReports:
             self._record_queues()
         self._heard_ms = self._heard_ms or now_ms
         silent_ms = now_ms - self._heard_ms
+        sinks: dict[str, dict[str, Any]]
         sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}
         for row, record, name in product(sinks.values(), self._shared.records.values(), BACKLOG_GAUGES):
             if value := record.counters.get(f"{name}:{row.get('client_id')}"):

@@ -19,7 +19,7 @@ from actors.sinks.supervisor import running_sinks
 from cluster.client.core.attributes import AttributePacker
 from cluster.config.sinks import Sink, WebhookSink
 from cluster.coordinator import mutes
-from cluster.errors import ConfigError, KittiwakeError
+from cluster.errors import ConfigError, RefusedError
 from tests.support.brokers.edge import edge_broker, edge_config, write_users
 from tests.support.sinks import Receiver, notification, publish, running
 from tests.support.waiting import deadline, until
@@ -182,9 +182,9 @@ def test_wrong_mutes_are_refused(tmp_path, monkeypatch):
     async def scenario():
         async with edge_broker(tmp_path) as broker:
             for reason, arguments in (wrong | {"too many": {"scope": "tenant"}}).items():
-                with pytest.raises(KittiwakeError, match=reason):
+                with pytest.raises(RefusedError, match=reason):
                     await broker.admin.mute(**{"until_s": time.time() + 600} | arguments)
-            with pytest.raises(KittiwakeError, match="no mute"):
+            with pytest.raises(RefusedError, match="no mute"):
                 await broker.admin.unmute("x")
 
     asyncio.run(scenario())
