@@ -24,10 +24,11 @@ from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, Active
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
+from cluster.devices import device_name
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
-from cluster.readings.reading import ReadingColumns, readings_of, station_name
+from cluster.readings.reading import ReadingColumns, readings_of
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
 
 log = logging.getLogger("kittiwake.web")
@@ -215,11 +216,13 @@ class ConditionAlarms:
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._quantities is None:
             return result
-        station = one.attributes.get(self._columns.station)
+        keys = self._site.config.device_keys
+        station = one.attributes.get(keys[-1])
         is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
         readings = readings_of(one.attributes, self._columns, one.time)
         values = tuple((each.quantity, each.value) for each in readings if each.quantity in self._quantities)
-        return result._replace(station=station_name(station) if is_key else None, values=values, payload=b"")
+        name = device_name(one.attributes, keys, fallback=False) if is_key else None
+        return result._replace(station=name, values=values, payload=b"")
 
 
 def results_filter(names: list[str] | None = None) -> str:

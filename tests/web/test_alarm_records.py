@@ -19,8 +19,8 @@ from cluster.users.permission import Permission
 from tests.support.brokers.edge import edge_broker
 from tests.support.waiting import deadline
 from tests.web import fleet_site
+from tests.web.alarm_support import alarms_become, console_as
 from tests.web.fleet_site import WARM, fleet_of, truck
-from tests.web.test_console_alarms import alarms_become, console_as
 
 OWN = 'customer == "{user}"'
 PUBLIC = '(condition == "city" and exists condition_scope)'
@@ -194,7 +194,10 @@ async def test_a_customer_sees_its_devices_values_and_mutes_only_its_own_alarms(
 
 
 @pytest.mark.full
-async def test_the_command_lists_acknowledges_and_mutes(tmp_path):
+async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
+    for name in ("arm", "disarm"):  # the command runs in a thread
+        monkeypatch.setattr(f"actors.commands.running.SignalHandlers.{name}", lambda _: None)
+
     async def alarm(*words, code=0):
         words = ["alarm", *words, "--config", str(fleet.broker.config.directory)]
         done = await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)

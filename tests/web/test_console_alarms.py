@@ -1,7 +1,6 @@
 """The console's Alarms screen, on a real broker: conditions, their trials on the past, and acknowledgements."""
 
 import asyncio
-import contextlib
 import math
 import time
 
@@ -21,9 +20,9 @@ from cluster.wire.frames import Facts
 from cluster.wire.results import ACKNOWLEDGER, KEY_PREFIX, fact_attributes
 from cluster.wire.retention import REMOVALS_FILTER
 from tests.support.brokers.edge import edge_broker
-from tests.support.waiting import deadline
 from tests.support.web.browser import opened
 from tests.web import fleet_site
+from tests.web.alarm_support import alarms_become, console_as
 from tests.web.fleet_site import WARM, fleet_of, set_users, truck
 from tests.web.support import check_screen
 
@@ -37,33 +36,6 @@ CUSTOMER = {"receive": 'customer == "{user}" or (condition == "city" and exists 
 def quick(monkeypatch):
     monkeypatch.setattr(screen, "ALARMS_FRESH_S", 0)
     monkeypatch.setitem(fleet_site.ROLES, "customer", CUSTOMER | {"past": "1h"})
-
-
-async def console_as(fleet, user=None):
-    """Return a function that makes the console's requests as a user, or with the key."""
-    http, headers = await fleet.visitor(), {}
-
-    async def ask(request, status=200, **body):
-        answer = await http.post(f"/cluster/{request}", json=body, headers=headers)
-        assert answer.status == status, await answer.text()
-        return await answer.json()
-
-    token = (await ask("login", user=user, password=user[::-1]))["token"] if user else new_key(fleet.broker.config)
-    headers["Authorization"] = f"Bearer {token}"
-    return ask
-
-
-async def alarms_become(ask, expected):
-    """Wait until the alarms are `expected`, a map from "condition key" to who has acknowledged, and return them."""
-    seen = None
-    with contextlib.suppress(TimeoutError):
-        async with deadline():
-            while seen != expected:
-                await asyncio.sleep(0.01)
-                found = {f"{one['condition']} {one['key']}".strip(): one for one in (await ask("alarms"))["alarms"]}
-                seen = {name: one["acknowledged"] and one["acknowledged"]["by"] for name, one in found.items()}
-    assert seen == expected
-    return found
 
 
 @pytest.mark.full

@@ -45,7 +45,7 @@ class MuteRights:
             keyless = {NAME_ATTRIBUTE: condition.name, SCOPE_ATTRIBUTE: UNRESTRICTED}
             result, granted = keyless | key | {PER_ATTRIBUTE: per_text(*key)}, permission.results.form
             is_public = normal_matches(self._public, result) or normal_matches(granted, keyless)
-            if normal_matches(granted, result) and not is_public:
+            if normal_matches(granted, result) and not is_public and own.keys() <= per | {"key"}:
                 return own
         return None
 

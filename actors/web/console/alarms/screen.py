@@ -204,14 +204,15 @@ class AlarmsScreen:
                 found += 1
                 push = heapq.heappush if len(first) < self._shown else heapq.heappushpop
                 push(first, (is_new, one.at_s, -found, one))
-        rights, rows = MuteRights(permission), []
-        async for *_, one in in_turns(sorted(first, reverse=True)):
+        listed, rights = [one for *_, one in sorted(first, reverse=True)], MuteRights(permission)
+        rows = await self._rows(caller, listed, definitions, records)
+        async for one, row in in_turns(zip(listed, rows, strict=True)):
             attributes, condition = one.attributes(), definitions.get(one.condition)
-            row = await self._row(caller, one, condition, records)
             row["muted_until_s"] = muted_until(mutes, attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
-            rows.append(row)
-        latest = await self._devices.device_of(caller, device) if self._devices and device else None
+        latest = (await self._devices.devices_of(caller, [device]))[0] if self._devices and device else None
+        if asked.device:
+            mutes = [one for one in mutes if latest and _has_values(latest[1], one.device)]
         known = (one for one in definitions.values() if rule_text(one, permission))
         return {
             "active": active,
@@ -242,14 +243,15 @@ class AlarmsScreen:
         ended = [(one.ended_s, one) for one in await self._history.alarms() if one.ended_s is not None]
         records, definitions = await self._acknowledgements.records(), await self._definitions()
         oldest_s, before_s = time.time() - permission.past_us / 1e6, asked.before_s or math.inf
-        rows: list[Document] = []
+        found: list[history.RecordedAlarm] = []
         async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
             is_wanted = ended_s < before_s and one.latest[0] >= oldest_s and _is_found(one.first, asked.search, device)
             if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
-                row = await self._row(caller, one.first, definitions.get(one.first.condition), records)
-                rows.append(row | {"ended_s": ended_s, "note": one.note})
-                if len(rows) > self._shown:
+                found.append(one)
+                if len(found) > self._shown:
                     break
+        rows = await self._rows(caller, [one.first for one in found], definitions, records)
+        rows = [row | {"ended_s": one.ended_s, "note": one.note} for one, row in zip(found, rows, strict=True)]
         note = ""
         if self._history.failure:
             note = "The newest alarms are missing, because they cannot be recorded. The broker's log has the reason."
@@ -257,23 +259,35 @@ class AlarmsScreen:
             note = f"The history keeps {history.ALARMS_MAX:,} alarms, so the busiest conditions lack their oldest."
         return {"alarms": rows[: self._shown], "more": len(rows) > self._shown, "note": note}
 
-    async def _row(self, caller: Caller, start: Result, condition: Definition | None, records: Records) -> Document:
-        attributes, seen = start.attributes(), visible(records, start, scope_of(caller.permission.receives))
-        device = await self._devices.device_of(caller, attributes) if self._devices else None
-        omitted, has_values = (*self._not_measured, *key_of(attributes)), start.what == "entered"
-        return {
-            "activation": start.activation,
-            "condition": start.condition,
-            "severity": (condition.severity if condition else attributes.get(SEVERITY_ATTRIBUTE)) or "warning",
-            "rule": rule_text(condition, caller.permission),
-            "key": start.key[:KEY_CHARACTERS],
-            "device": device and device[0],
-            "silent": start.alarm[2] == "silent",
-            "since_s": start.since_s if start.what != "left" else None,
-            "values": values_of(attributes, condition, omitted) if has_values else (),
-            "current": values_of(device[1], condition, omitted) if device and has_values else None,
-            "acknowledged": seen and {"by": seen.by, "at_s": seen.at_s, "note": seen.note},
-        }
+    async def _rows(
+        self, caller: Caller, starts: list[Result], definitions: dict[str, Definition], records: Records
+    ) -> list[Document]:
+        results, scope, rows = [one.attributes() for one in starts], scope_of(caller.permission.receives), []
+        # A chained condition does not name the attributes of its key, so they are recognised by their value.
+        names = self._config.device_keys
+        keys = [
+            key_of(one) or {name: one[name] for name in names if name in one and one[name] == one.get("key")}
+            for one in results
+        ]
+        devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
+        async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
+            condition, seen = definitions.get(start.condition), visible(records, start, scope)
+            omitted, has_values = (*self._not_measured, *key), start.what == "entered"
+            row: Document = {
+                "activation": start.activation,
+                "condition": start.condition,
+                "severity": (condition.severity if condition else attributes.get(SEVERITY_ATTRIBUTE)) or "warning",
+                "rule": rule_text(condition, caller.permission),
+                "key": start.key[:KEY_CHARACTERS],
+                "device": device and device[0],
+                "silent": start.alarm[2] == "silent",
+                "since_s": start.since_s if start.what != "left" else None,
+                "values": values_of(attributes, condition, omitted) if has_values else (),
+                "current": values_of(device[1], condition, omitted) if device and has_values else None,
+                "acknowledged": seen and {"by": seen.by, "at_s": seen.at_s, "note": seen.note},
+            }
+            rows.append(row)
+        return rows
 
     async def _identity(self, caller: Caller, name: str) -> dict[str, Any] | None:
         """Return the attribute values that identify a device: {} without a name, and None for an unknown name."""
@@ -365,7 +379,7 @@ class AlarmsScreen:
         return {
             "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
             "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
-            "per": self._config.web.readings.station,
+            "per": ", ".join(self._config.device_keys),
         }
 
     async def _list_conditions(self, caller: Caller) -> list[Document]:
@@ -465,7 +479,11 @@ def _check_right(caller: Caller) -> None:
 def _is_found(start: Result, search: str, device: dict[str, Any] | None) -> bool:
     if device is None or (search and search.casefold() not in f"{start.condition} {start.key}".casefold()):
         return False
-    return not device or Mute("", "", device, 0).covers(start.attributes())
+    return not device or (bool(start.key) and _has_values(start.attributes(), device))
+
+
+def _has_values(attributes: dict[str, Any], device: dict[str, Any]) -> bool:
+    return Mute("", "", device, 0).covers(attributes)
 
 
 def _is_own(mute: Mute, caller: Caller) -> bool:
