@@ -65,8 +65,8 @@ async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> 
         yield table
 
 
-def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
-    """Yield the attributes of each row, like `attributes_of`.
+def attributes_in(table: pa.Table, *, with_content: bool = False) -> Iterable[dict[str, Value]]:
+    """Yield the attributes of each row, like `attributes_of`. `cluster/devices.py` needs them `with_content`.
 
     Whole columns are converted at once, which is more than twice as fast as converting row by row.
     """
@@ -78,7 +78,7 @@ def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
             if entries := _entries(kind, batch[kind].values[first : bounds[-1]]):
                 for row, (begin, end) in zip(rows, pairwise(bounds), strict=True):
                     row.update(entries[begin - first : end - first])
-        for row in rows:
+        for row in () if with_content else rows:
             row.pop(PER_ATTRIBUTE, None)
         yield from rows
 

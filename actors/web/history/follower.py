@@ -269,7 +269,7 @@ class History:
         Readings that visitors may not see are skipped.
         """
         accepted = microseconds_in(table, "time_accepted")
-        rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, strict=True)
+        rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), accepted, strict=True)
         async for attributes, publisher, accepted_us in in_turns(rows):
             if self.quantities.isdisjoint(attributes):
                 continue

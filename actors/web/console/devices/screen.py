@@ -137,7 +137,7 @@ class DevicesScreen:
 
     # What the caller may see ---------------------------------------------------------------------------------------
 
-    async def _directory(self, caller: Caller) -> Directory:
+    async def _directory(self, caller: Caller, *, waits: bool = True) -> Directory:
         if not _past_s(caller):
             raise Forbidden("this user reads no stored publications (the key 'past' of its role), so it has no devices")
         permission = EVERYTHING_ALLOWED if caller.permission.unrestricted_receive else caller.permission
@@ -146,7 +146,9 @@ class DevicesScreen:
                 raise Unavailable("too many users have the list of devices open; try again in a minute")
             self._directories[permission.receives] = Directory(self._config, permission, self._writer, self._retired)
         directory = self._directories[permission.receives]
-        await directory.refresh()
+        directory.start_update()
+        if waits:
+            await directory.refresh()
         return directory
 
     async def _shared(self, caller: Caller, key: object, query: Callable[[DeviceIndex, Search], Document]) -> Document:
@@ -215,7 +217,7 @@ class DevicesScreen:
 
         with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
             if keys and self._config.output.path is not None:
-                directory = await self._directory(caller)
+                directory = await self._directory(caller, waits=False)
                 asked = directory, directory.version, repr(keys)
                 names = await self._watch.answers.get(asked, lambda: directory.read(find), NAMES_KEPT_S)
                 return await directory.read(lambda index: [describe(index.device(name or "")) for name in names])
