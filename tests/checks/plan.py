@@ -67,6 +67,7 @@ SIMULATORS = {
     "tests.properties.leaks": 3,
     "tests.differential": 200,
     "tests.properties.test_ways_in": 5,
+    "tests.properties.test_alarms": 2,
 }
 """Each simulator's command, with the number of seeds in a chunk."""
 AUTOSCALER_SCENARIOS = 3
