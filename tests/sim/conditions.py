@@ -29,6 +29,8 @@ DEFINED = (
     Define(0, "define", "high", HIGH),
 )
 PASSING = (Define(0, "replace", "passing", HIGH), Define(0, "replace", "passing", SUMS), Define(0, "remove", "passing"))
+EDITS = (HIGH, "exists a then when a > 6 per station", "a != 7 then when a > 2 silent 1d per station")
+"""The versions of the condition `high`, which keeps its state."""
 QUIET_MS = 1500
 """Longer than any retry delay."""
 
@@ -53,7 +55,7 @@ class Watcher(Listener):
         if isinstance(outcome, Request) and isinstance(outcome.frame, Define):
             self.asking -= 1
             self.defined[outcome.frame.name] = self._listeners.world.note(f"answered: {outcome.frame}")
-            if outcome.frame.name == "passing":
+            if outcome.frame.name == "passing" or outcome.frame.action == "replace":
                 return  # may be refused if a request from a closed connection overtakes it
         super()._perform(line, outcome)
 
@@ -98,6 +100,8 @@ class ConditionWorld(World):
         draw = self.rng.random()
         if draw < 0.02:
             self.watcher.ask(self.rng.choice(PASSING))
+        elif draw > 0.97 and "high" in self.watcher.defined:
+            self.watcher.ask(Define(0, "replace", "high", self.rng.choice(EDITS)))
         elif draw < 0.1:
             self._watchers.act()
             self._watchers.settle()

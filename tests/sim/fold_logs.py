@@ -237,6 +237,9 @@ class FoldLogs:
             return state
 
         def noted_resume(fold, state, *more):
+            if "#" not in state.query:  # an edit of a condition, which starts a new log
+                resume(fold, state, *more)
+                return
             state.query, _, place = state.query.rpartition("#")
             resume(fold, state, *more)
             self.all[fold] = self._saved[int(place)].copy()

@@ -13,6 +13,7 @@ import pytest
 
 from actors.commands import user_change
 from actors.storage.users_file import locked, write_users
+from cluster.messages import Definition
 from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret
 from tests.support.users.cluster import UserCluster
@@ -265,3 +266,14 @@ def test_check_says_why_a_user_gets_no_alarms(path, monkeypatch, is_running):
     for result in (refused, partly, granted):
         assert ("add customer to the condition's `per`" in result.stdout) == (result is not granted)
     assert "warning: roles.leaky.receive grants ALL results of" in granted.stderr
+
+
+def test_a_change_names_the_conditions_that_it_stops(cluster: UserCluster) -> None:
+    for name in ("anna", "eva"):
+        user("add", name, "--role", "operator")
+    cluster.control.machine._conditions._list.define(
+        Definition("c", "true", "silent 1h per k", user="eva"), replaces=False
+    )
+    assert "the condition c is paused" in user("disable", "eva").stderr
+    assert "the condition c is removed" in user("remove", "eva").stderr
+    assert "condition" not in user("rotate", "anna").stderr

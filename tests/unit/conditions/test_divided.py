@@ -243,7 +243,30 @@ async def test_a_new_part_keeps_the_permission_of_the_definer():
 
         users["roles"]["own"]["receive"] = "station < 15"
         await cluster.change_users(users)
-        assert [one.what for one in await take(alarms, 21)] == ["left"] * 20 + ["restarted"]
+        assert sorted(one.what for one in await take(alarms, 35)) == ["entered"] * 15 + ["left"] * 20
+        await cluster.admin.scale(connection_points=3)
+        await divided(cluster, city, "ana/high", 3)
+        await city.publish_many({"station": one, "x": 0} for one in STATIONS)
+        assert len({one.attributes["condition_scope"] for one in await take(alarms, 15)}) == 1
+
+
+@simulated
+async def test_an_edit_reaches_all_parts_while_the_layer_changes():
+    async with cluster_of(2) as cluster, cluster.connect() as client:
+        await client.define("high", HIGH)
+        alarms = await client.subscribe("condition == 'high'")
+        await client.publish_many({"station": one, "x": 10 + one} for one in STATIONS)
+        await take(alarms, len(STATIONS))
+        for first, cores in ((0, 3), (15, 2)):
+            scaling = asyncio.create_task(cluster.admin.scale(connection_points=cores))
+            for one in range(first, first + 15):
+                await client.define(
+                    "high", f"station != {one + 99} and x >= 0 then when x > {10 + one} per station", replace=True
+                )
+                assert [(end.what, end.per) for end in await take(alarms, 1)] == [("left", one)]
+            await scaling
+            await divided(cluster, client, "high", cores)
+        assert sorted(one.per for one in await valid(client, "high") if one.what == "entered") == list(STATIONS[30:])
 
 
 @simulated

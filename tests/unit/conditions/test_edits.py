@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from cluster.config import Config, FoldingSettings
+from cluster.connection_point.rules.conditions import edits
 from cluster.errors import RefusedError
 from cluster.health import warnings_in
 from cluster.testing import LocalCluster
@@ -18,6 +19,18 @@ from tests.unit.conditions.permissions_support import ROLES, as_user, users
 
 def events(results):
     return [(one.what, one.per) for one in results]
+
+
+@simulated
+async def test_a_condition_that_is_too_large_to_convert_restarts(monkeypatch):
+    monkeypatch.setattr(edits, "KEYS_AT_ONCE", 1)
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("c", HIGH)
+        results = await client.subscribe("condition == 'c'")
+        await client.publish_many({"station": one, "x": 9} for one in (1, 2))
+        await take(results, 2)
+        await client.define("c", HIGH.replace("5", "6"), replace=True)
+        assert [one.what for one in await take(results, 3)] == ["left", "left", "restarted"]
 
 
 @simulated

@@ -122,8 +122,8 @@ async def test_a_subscriber_learns_that_its_alarms_were_discarded(receive):
     ):
         stream = await ana.subscribe("exists condition")
         for limit in (8, 9):
-            await boss.define("other", f"t is number then when t > {limit} per shed", replace=True)
-            await boss.define("warm", WARM.replace("8", str(limit)), replace=True)
+            await boss.define("other", f"t is number then when t > {limit} per shed lifetime 1h", replace=True)
+            await boss.define("warm", WARM.replace("8", str(limit)) + " lifetime 1h", replace=True)
             await boss.publish_many(READINGS)
         assert temperatures(await rest(stream)) == [10, 10, "restarted", 10], "the second result ends the alarm"
 
@@ -144,7 +144,7 @@ async def test_a_customer_gets_no_notices_of_the_conditions_of_another():
         own, other = [await client.subscribe("exists condition") for client in (acme, rival)]
         for client, name in ((acme, "acme/plan"), (manager, "manager/warm")):
             for limit in (8, 9):
-                await client.define(name, f"t is number then when t > {limit} per customer", replace=True)
+                await client.define(name, f"t is number then when t > {limit} per customer lifetime 1h", replace=True)
         assert [one.attributes["condition"] for one in await rest(own)] == ["acme/plan", "manager/warm"]
         assert [one.attributes["condition"] for one in await rest(other)] == ["manager/warm"]
 

@@ -21,6 +21,7 @@ from cluster.connection_point.rules.folded_subscription import FoldedSubscriptio
 from cluster.connection_point.rules.folds import CLOCKS_US, Folds, is_migrating
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.subscribing.changes import Changes
+from cluster.errors import RefusedError
 from cluster.folding.carrying import CarriedState, can_carry
 from cluster.folding.needs import combines_devices
 from cluster.folding.query import Query
@@ -33,6 +34,8 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition
 from cluster.past import split_past
 
+KEYS_AT_ONCE = 50_000
+"""The most keys that are converted in one round. Twice as many can take longer than `timing.role_lost_ms`."""
 PERMISSIONS_KEPT = 8
 """A result that is still queued after this many changes of permission is published like an unrestricted one."""
 
@@ -61,12 +64,15 @@ class ConditionEdits:
         self._folds = folds
         self._changes = changes
         self._moves = moves
+        self._converted: dict[int, int] = {}
+        """The number of keys converted in the latest round, by its time."""
 
     def follow(self, session: Session, definition: Definition, *, may_change: bool) -> bool:
         """Apply the definition if the session runs another one. Return False until it is in force at the matchers.
 
         Raises:
             FilterError: Together with the definer's permission, the filter is too large or never true.
+            RefusedError: The session has too many keys, so the condition must restart.
         """
         folded = next(iter(session.folds.values()), None)
         if folded is None or folded.fold is None or not definition.first_receives:
@@ -80,6 +86,12 @@ class ConditionEdits:
         if running != (filter, query.text, definition.receives) and can_carry(folded.fold.query, query):
             if not may_change or self._folds.away_since_us or is_migrating(folded) or self._moves(session):
                 return False
+            if len(folded.fold.rows) > KEYS_AT_ONCE:
+                raise RefusedError(f"an edit keeps the state of at most {KEYS_AT_ONCE:,} keys in each part")
+            keys = self._converted.get(self._clock.now_ms, 0) + len(folded.fold.rows)
+            if keys > KEYS_AT_ONCE:
+                return False
+            self._converted = {self._clock.now_ms: keys}
             folded = self._apply(folded, definition, filter, query)
         if folded.edits.recheck_until_us == NEVER:
             if session.subscriptions.unanswered:

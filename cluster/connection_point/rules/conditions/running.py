@@ -33,7 +33,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.validity import Validity
-from cluster.errors import FilterError
+from cluster.errors import FilterError, RefusedError
 from cluster.health import STALLED_GAUGE
 from cluster.messages import (
     COORDINATOR_PEER,
@@ -42,6 +42,7 @@ from cluster.messages import (
     Definition,
     Definitions,
     DefinitionsInForce,
+    Log,
     Send,
     StartCondition,
 )
@@ -208,7 +209,10 @@ class RunningConditions:
             return self._edits.follow(session, definition, may_change=may_change)
         except FilterError as error:
             self._report(ConditionReport(definition.name, definition.generation, "failed", error.reason))
-            return False
+        except RefusedError as error:
+            self._out.append(Log(f"condition {definition.name} restarts: {error.reason}"))
+            self._report(ConditionReport(definition.name, definition.generation, "lost"))
+        return False
 
     def _follow_edits(self) -> None:
         self._is_editing = False in [self._is_up_to_date(*one) for one in self._sessions()]
