@@ -147,7 +147,10 @@ class AlarmHistory:
         """Record until the connection is lost. Results may then be repeated, which only a new ledger can detect."""
         options = {"expires": self._config.durable.expires_s_max, "max_deliver": 1 << 20, "reconnect": "migrate"}
         async with internal_client(self._config, WHAT, durable=True, manual_ack=True, **options) as client:
-            results = await client.subscribe(results_filter(), policy="drop_oldest", initial="valid", wakes=False)
+            if client.held:
+                results = await client.take_up(min(client.held))
+            else:
+                results = await client.subscribe(results_filter(), policy="drop_oldest", initial="valid", wakes=False)
             ledger = self._ledger = await self._load()
             self.failure = ""
             while notifications := await results.take(4096):
