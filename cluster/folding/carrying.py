@@ -45,7 +45,7 @@ class CarriedState:
         fold: Fold,
         query: Query,
         now_us: int,
-        admits: Callable[[dict[str, Any]], bool] | None,
+        admits: Callable[[dict[str, Any]], bool | None] | None,
         *,
         keeps_history: bool,
     ) -> None:
@@ -95,7 +95,7 @@ class CarriedState:
         return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | own | added)
 
     def _is_admitted(self, arrival: Arrival) -> bool:
-        return self._admits is None or self._admits(_attributes(arrival.payload))
+        return self._admits is None or bool(self._admits(_attributes(arrival.payload)))
 
     def _row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
         """Convert a key's row, or return None to drop the key. `now_us` is on the key's timeline."""
