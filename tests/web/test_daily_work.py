@@ -137,7 +137,7 @@ async def test_the_form_names_sinks_takes_everyday_units_and_keeps_a_colleagues_
         await save.click()
         await expect(main).to_contain_text("warm is saved")
         (saved,) = await broker.admin.conditions()
-        assert (saved["text"], saved["severity"]) == (WARM.replace("8", "70 lasting 1.5m"), "info")
+        assert (saved["text"], saved["severity"]) == (WARM.replace("8", "70 lasting 90s"), "info")
 
         await follow(page, "New condition")
         for label, text in {"Name": "hot", "Attribute": "temp", "Threshold": "1,000", "Separately": "station"}.items():

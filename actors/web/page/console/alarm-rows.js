@@ -4,11 +4,12 @@ import { html, nothing } from "../vendor/lit-html.js";
 import { link } from "./address.js";
 import { noteField, openDialog } from "./dialog.js";
 import { muteButton } from "./mutes.js";
-import { ago, clock, count, period, plural, severityView } from "./parts.js";
+import { ago, between, clock, count, period, plural, severityView } from "./parts.js";
 import { Change, session } from "./session.js";
 
 /** A list that is held in place only grows, so it is sorted again at this length. */
 const HELD_MAX = 200;
+const OUTCOME_MS = 8000;
 
 /** @type {Map<string, Change>} one for each activation, so that a slow one does not swallow the next click */
 const acknowledging = new Map();
@@ -69,6 +70,7 @@ export function acknowledgeManyButton({ data, answered }) {
     done({ acknowledged, ended }) {
       selected.clear();
       outcome = `Acknowledged ${plural(acknowledged, "alarm")}.${ended ? ` ${count(ended)} had already ended.` : ""}`;
+      setTimeout(() => (outcome = ""), OUTCOME_MS);
     },
   });
   return html`<button ?hidden=${!data.may_acknowledge} ?disabled=${!picked.length} @click=${open}>
@@ -88,7 +90,7 @@ function valuesView(label, values) {
 function timeText({ silent, since_s, ended_s }) {
   if (!ended_s) return `${silent ? "Silent since" : "Since"} ${clock(since_s)}, ${ago(since_s)}`;
   if (since_s === null) return `Until ${clock(ended_s)}`;
-  return `${silent ? "Silent from" : "From"} ${clock(since_s)} to ${clock(ended_s)}, ${period(ended_s - since_s)}`;
+  return `${silent ? "Silent from" : "From"} ${between(since_s, ended_s)}, ${period(ended_s - since_s)}`;
 }
 
 /** @param {any} alarm an active or a past one @param {boolean} mayAcknowledge */
@@ -110,10 +112,10 @@ export function alarmView(alarm, mayAcknowledge) {
   } else if (acknowledged && !gone) {
     const { by, at_s, note } = acknowledged;
     state = html`<div class="origin" title="${by}, ${clock(at_s)} ${note}">
-      <p>Acknowledged by <bdi>${by}</bdi></p> <p>${clock(at_s)}${note ? html`: <b><bdi>${note}</bdi></b>` : nothing}</p>
+      <p>Acknowledged by <bdi>${by}</bdi>, ${clock(at_s)}</p> <p><b><bdi>${note}</bdi></b></p>
     </div>`;
   }
-  const targets = { "This alarm": { activation }, ...(device ? { "All alarms of this device": { device } } : {}) };
+  const targets = { "This alarm, also if it returns": { activation }, ...(device ? { "All alarms of this device": { device } } : {}) };
   return html`<li class=${isNew(alarm) ? "new" : ""}>
     <input type="checkbox" aria-label="Select ${subject}" ?hidden=${!isOffered} .checked=${selected.has(id)} @change=${select}>
     <div>

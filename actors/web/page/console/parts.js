@@ -32,12 +32,17 @@ export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 /** @param {string} layer */
 export const layerName = (layer) => layer.replace("_", " ");
 
+const isToday = (/** @type {number} */ seconds) => new Date(seconds * 1000).toDateString() === new Date().toDateString();
+
 /** Return the time of day, with the date unless that is today. @param {number} seconds since 1970 */
 export function clock(seconds) {
   const date = new Date(seconds * 1000);
-  if (date.toDateString() === new Date().toDateString()) return date.toLocaleTimeString("en-GB");
+  if (isToday(seconds)) return date.toLocaleTimeString("en-GB");
   return date.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 }
+
+/** Return a range of times. An end without a date would seem to be on the day of the start. @param {number} from_s @param {number} to_s */
+export const between = (from_s, to_s) => `${clock(from_s)} to ${isToday(to_s) && !isToday(from_s) ? "today, " : ""}${clock(to_s)}`;
 
 /** Return a period in its largest unit, such as "3 min". @param {number} seconds */
 export function period(seconds) {

@@ -1,7 +1,7 @@
 // Draws the result of a trial: one row for each device, with a bar for each alarm that it would have raised.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { clock, count, period, plural } from "./parts.js";
+import { between, clock, count, period, plural } from "./parts.js";
 
 /** The width of a row in SVG units, and the least width of a bar. */
 const WIDTH = 1000;
@@ -14,7 +14,7 @@ export function timelineView({ covered: { from_s, to_s }, alarms, keys, rows, no
   const found = alarms ? `${plural(alarms, "alarm")} for ${plural(keys, "device")}` : "No alarm";
   return html`
     <p class="figure" role="status">
-      <b>${found}</b> <span>in the ${period(Math.round(to_s - from_s))} from ${clock(from_s)} to ${clock(to_s)}</span>
+      <b>${found}</b> <span>in the ${period(Math.round(to_s - from_s))} from ${between(from_s, to_s)}</span>
     </p>
     ${notes.map((/** @type {string} */ note) => html`<p class="answer warn">${note}</p>`)}
     ${rows.length ? tableView(rows, to_s) : nothing}
