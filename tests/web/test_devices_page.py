@@ -59,13 +59,13 @@ async def find_the_silent_fridge(folder, browser, pictures=None):
         await page.get_by_role("button", name="Only silent").click()
         await expect(rows).to_have_count(1)
         await page.get_by_role("link", name="fridge-4711").click()
-        await expect(page.get_by_role("img", name="Chart of battery, door_s")).to_be_visible()
-        await page.get_by_role("button", name="temp").click()
+        await expect(page.get_by_role("img", name="Chart of door_s, temp")).to_be_visible()
+        await page.get_by_role("button", name="battery").click()
         await page.get_by_role("button", name="door_s").click()
         await expect(
-            page.get_by_role("img", name="Chart of battery, temp", exact=True).locator("canvas")
+            page.get_by_role("img", name="Chart of temp, battery", exact=True).locator("canvas")
         ).to_be_visible()
-        await expect(page.get_by_role("table", name="Lines of the chart")).to_contain_text("temp right axis")
+        await expect(page.get_by_role("table", name="Lines of the chart")).to_contain_text("battery right axis")
         await expect(main).to_contain_text("bytes of JSON, read as:")
         await check(page, "device", pictures)
 

@@ -40,7 +40,7 @@ OTHER: Final = "(other)"
 SKEW_S: Final = 300
 """A reading that arrives in a period is drawn at its arrival if it is dated outside it, and further off than this."""
 _MINOR: Final = re.compile(
-    r"(^|[._])(id|iccid|imei|imsi|serial|version|seq|uptime\w*|heap|rssi|snr|linkquality|wifi)($|[._])", re.IGNORECASE
+    r"(?i)(^|[._])(id|iccid|imei|imsi|serial|version|seq|uptime\w*|heap|battery|rssi|snr|linkquality|wifi)($|[._])"
 )
 
 

@@ -129,9 +129,9 @@ class Directory:
         with contextlib.suppress(KittiwakeError, TimeoutError):  # the list must work while the coordinator does not
             async with asyncio.timeout(RETIRED_TIMEOUT_S):
                 retired = await self._retired()
-            new = [one for one in retired if repr(one) not in self._applied]
-            if new and await self.write(lambda index: index.retire(new)):
-                self.version += 1
+            if new := [one for one in retired if repr(one) not in self._applied]:
+                deleted = await self.write(lambda index: index.retire(new))
+                self.version += deleted
             self._applied = {repr(one) for one in retired if one.at_s < clock_s}
 
     async def _update(self) -> None:

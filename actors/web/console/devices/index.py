@@ -129,7 +129,7 @@ class Device(msgspec.Struct, array_like=True):
 
     def take(self, one: Sighting) -> bool:
         """Add a sighting, and return whether it is a reading."""
-        about = about_of({CONTENT: one.content})
+        about = about_of({CONTENT: one.content}) if one.content else None
         if about is None or about.kind not in AVAILABILITY:
             self._take_reading(one)
             for name, value in about.names.items() if about else ():
@@ -153,7 +153,8 @@ class Device(msgspec.Struct, array_like=True):
             self.values = dict(sorted(self.values.items(), key=lambda entry: -entry[1][1])[:VALUES_MAX])
             self.has_more_values = True
         if one.seen_s >= self.seen_s:
-            content = take_content(one.attributes | {CONTENT: one.content})  # a long one continues in other attributes
+            # A long content continues in other attributes.
+            content = take_content(one.attributes | {CONTENT: one.content}) if one.content else None
             self.payload = None if content is None else content.payload[:KEPT_BYTES]
             self.payload_bytes = 0 if content is None else len(content.payload)
             self.seen_s, self.publisher, self.is_forwarded = one.seen_s, one.publisher, _is_forwarded(one)
@@ -180,9 +181,10 @@ _creating = threading.Lock()
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(Device).decode
 
 
-def _row_of(one: Device) -> tuple[object, ...]:
+def _row_of(one: Device, is_new: bool) -> tuple[object, ...]:
     words = f"{one.name}\n{one.topic}\n{one.publisher}".casefold()
-    place = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", one.name)  # truck-3 comes before truck-29
+    # With each number's length before it, truck-3 sorts before truck-29. An update keeps the stored place.
+    place = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", one.name) if is_new else ""
     return one.name, one.seen_s, one.due_s, words, place, _encode(one)
 
 
@@ -228,7 +230,7 @@ class DeviceIndex:
         names = [one.device for one in sightings]
         known = self._execute(f"select name, record from device where name in ({','.join('?' * len(names))})", names)
         devices = {name: _decode(record) for name, record in known}
-        topics, gateways = [], []
+        topics, gateways, stored = [], [], set(devices)
         for one in sightings:
             if one.device not in devices:
                 devices[one.device] = Device(one.device)
@@ -239,7 +241,7 @@ class DeviceIndex:
         self._execute_many(
             "insert into device values (?1, ?2, ?3, ?4, ?5, ?6) on conflict do update set (seen, due, words, record) = "
             "(?2, ?3, ?4, ?6)",
-            map(_row_of, devices.values()),
+            (_row_of(one, name not in stored) for name, one in devices.items()),
         )
         self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", topics)
         self.add_gateways(gateways)

@@ -135,7 +135,12 @@ def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
 
 
 def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
-    return pc.map_lookup(rows["strings"], name, "first")
+    """Return each row's value of a text attribute, several times as fast as `pc.map_lookup`."""
+    bounds = rows["strings"].offsets.to_numpy()
+    names, values = rows["strings"].values[bounds[0] : bounds[-1]].flatten()
+    entries, places = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)
+    places[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
+    return values.take(pa.array(places, mask=places < 0))
 
 
 def _codes(texts: pa.Array) -> _Numbers:
