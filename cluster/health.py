@@ -10,6 +10,7 @@ Liveness and readiness probes do not use the verdict, because restarting a broke
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
@@ -35,6 +36,10 @@ OVERTAKEN_S = 3600.0
 """A table that lags is a problem from this long before retention deletes its unread rows."""
 STALLED_GAUGE = "condition_stalled_ms:"
 """Followed by a condition's name, the key under which a connection point reports how long its results have waited."""
+SKIPPED_GAUGE = "condition_skipped:"
+"""Followed by `REASON:NAME`, the key for the number of readings that a condition has skipped for this reason."""
+USED_GAUGE = "condition_used:"
+"""Followed by a condition's name, the key that is present once the condition has used a reading."""
 RECOVERED, REBUILT = "all its rows were recovered", "it has been rebuilt; `kittiwake output verify` lists any gaps"
 """The endings of the damage reports for which a restore would only lose data."""
 BACKLOG_GAUGES = ("has_backlog", "gap_from_us", "gap_until_us")
@@ -330,9 +335,29 @@ def _sink_warnings(status: Mapping[str, Any]) -> list[Fault]:
     ]
 
 
-def _skip_warnings(status: Mapping[str, Any]) -> list[Fault]:
-    from cluster.conditions.skipped import skipped_by_condition  # most commands need no filter parser
+class SkippedReadings(NamedTuple):
+    readings: int = 0
+    reason: str = ""
+    """The most frequent reason, as text for users."""
+    are_all: bool = False
 
+
+def skipped_by_condition(heartbeats: Iterable[Mapping[str, int]]) -> dict[str, SkippedReadings]:
+    """Return the totals of the conditions that have skipped any readings."""
+    counts, used = defaultdict[str, Counter[str]](Counter), set()
+    for gauges in heartbeats:
+        for key, count in gauges.items():
+            if key.startswith(SKIPPED_GAUGE):
+                _, reason, name = key.split(":", 2)
+                counts[name][reason] += count
+            elif key.startswith(USED_GAUGE):
+                used.add(key.removeprefix(USED_GAUGE))
+    return {
+        name: SkippedReadings(one.total(), one.most_common(1)[0][0], name not in used) for name, one in counts.items()
+    }
+
+
+def _skip_warnings(status: Mapping[str, Any]) -> list[Fault]:
     advice = "compare its rule with the attributes of the readings; the log has an example"
     return [
         Fault("condition", name, "problem", f"condition {name} has skipped every reading: {one.reason}", advice)

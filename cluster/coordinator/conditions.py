@@ -17,7 +17,6 @@ import msgspec
 
 from cluster.conditions.definition import check_device, check_request, read_definition
 from cluster.conditions.parts import part_id, part_ids, parts_of, why_undivided
-from cluster.conditions.skipped import skipped_by_condition
 from cluster.config import Config
 from cluster.coordinator.definitions import DefinitionList
 from cluster.coordinator.divisions import DivisionPlanner
@@ -28,6 +27,7 @@ from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
 from cluster.folding.keys import BUCKETS
+from cluster.health import skipped_by_condition
 from cluster.messages import (
     CONNECTION_POINT,
     ConditionAnswer,

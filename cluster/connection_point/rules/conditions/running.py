@@ -16,7 +16,6 @@ from cluster.conditions.definition import UNRESTRICTED
 from cluster.conditions.parts import part_ids, part_of
 from cluster.conditions.publication import ResultLimits
 from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
-from cluster.conditions.skipped import SKIPPED_GAUGE, USED_GAUGE
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import ClientEndpoint
@@ -34,7 +33,8 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError, RefusedError
-from cluster.health import STALLED_GAUGE
+from cluster.folding.skips import REASONS
+from cluster.health import SKIPPED_GAUGE, STALLED_GAUGE, USED_GAUGE
 from cluster.messages import (
     COORDINATOR_PEER,
     Again,
@@ -185,7 +185,7 @@ class RunningConditions:
             for folded in session.folds.values():
                 counts[USED_GAUGE + definition.name] += folded.has_used
                 for reason, notice in folded.notices.items():
-                    counts[f"{SKIPPED_GAUGE}{reason}:{definition.name}"] += notice.total
+                    counts[f"{SKIPPED_GAUGE}{REASONS[reason]}:{definition.name}"] += notice.total
         return dict(+counts) | {  # of a condition's parts, the one that has stalled longest comes last
             STALLED_GAUGE + one.runner.definition.name: stalled_ms
             for one in sorted(self._endpoints.values(), key=lambda one: -one.oldest[1])
