@@ -17,7 +17,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
-          image: registry.example/kittiwake:0.16.0
+          image: registry.example/kittiwake:0.17.0
           command: [ray, job, submit, --address, "http://kittiwake-head-svc:8265", --]
           args: [kittiwake, up, --detach, --config, /etc/kittiwake/cluster.yaml]
           env:
