@@ -61,7 +61,7 @@ async def test_a_trial_that_reaches_a_limit_covers_the_newest_data(tmp_path, mon
         whole = trial.Trial(definition, 86_400)
         found = await whole.run(connect(broker.url))
         assert (found["complete"], found["alarms"], whole.progress()) == (True, 20, {"share": 1})
-        assert found["covered"] == {"from_s": found["until_s"] - 86_400, "to_s": found["until_s"]}
+        assert found["until_s"] - 86_400 < found["covered"]["from_s"] <= old_s
 
         monkeypatch.setattr(trial, "ALARMS_MAX", 10)
         await client.publish({"k": "new", "x": 9})

@@ -32,7 +32,7 @@ WORK_S = 15.0
 ALARMS_MAX = 10_000
 """A trial stops after this time, or after this many alarms."""
 FIRST_PERIOD_S = 60.0
-GROWTH_MIN, GROWTH_MAX, MARGIN = 1.5, 16, 0.7
+GROWTH_MIN, GROWTH_MAX, MARGIN = 1.5, 64, 0.7
 """The period grows by a factor in this range, chosen so that the next run needs this share of what the limits allow."""
 KEYS_SHOWN: Final = 30
 KEY_CHARACTERS: Final = 200
@@ -53,6 +53,8 @@ class Trial:
         self._period_s = period_s
         self._notes: dict[str, str] = {}
         self._began_s = time.monotonic()
+        self._oldest_s = 0.0
+        """The time of the period's oldest usable reading, or 0 if it is unknown."""
         self._shown = _Run(0)
         """The longest run that has finished, or else the first one."""
 
@@ -72,10 +74,13 @@ class Trial:
         if limit:
             self._notes["stop"] = f"A trial is stopped after {limit}, so this one covers only a part of the period."
         most = heapq.nlargest(KEYS_SHOWN, run.spans.items(), key=lambda item: len(item[1]))
+        # A key in `expect` can be silent before the oldest reading.
+        first_s = min([self._oldest_s, *(spans[0][0] or 0 for spans in run.spans.values())])
+        from_s = max(run.until_s - run.period_s, first_s)
         return {
             "period_s": self._period_s,
             "until_s": run.until_s,
-            "covered": {"from_s": run.until_s - run.period_s, "to_s": run.reached_s},
+            "covered": {"from_s": from_s, "to_s": max(run.reached_s, from_s)},
             "complete": not limit,
             "alarms": run.alarms,
             "keys": len(run.spans),
@@ -86,6 +91,7 @@ class Trial:
     async def _extend(self, client: Client) -> str:
         """Run the rule on ever longer periods. Return the limit that prevents the whole period, or ""."""
         stored_s, period_s = await self._stored_s(client), FIRST_PERIOD_S
+        former, former_cost_s = _Run(0), 0.0
         while True:
             run, began_s = _Run(self._period_s if period_s >= stored_s else period_s), time.monotonic()
             if not self._shown.is_complete:
@@ -96,10 +102,14 @@ class Trial:
             self._shown, now_s = run, time.monotonic()
             if period_s >= stored_s:
                 return ""
-            by_time = (self._began_s + WORK_S - now_s) / max(now_s - began_s, 0.001)
-            by_alarms = ALARMS_MAX / max(run.alarms, 1)
+            # Older data are assumed to resemble the part that this run has added. The average would overrate a burst.
+            cost_s = now_s - began_s
+            by_time = (MARGIN * (self._began_s + WORK_S - now_s) - cost_s) / max(cost_s - former_cost_s, 0.001)
+            by_alarms = (MARGIN * ALARMS_MAX - run.alarms) / max(run.alarms - former.alarms, 1)
+            growth = 1 + min(by_time, by_alarms) * (1 - former.period_s / period_s)
+            former, former_cost_s = run, cost_s
             # Even a run that is unlikely to fit is tried, because older data may be sparser, and a failure is harmless.
-            period_s *= min(max(MARGIN * min(by_time, by_alarms), GROWTH_MIN), GROWTH_MAX)
+            period_s *= min(max(growth, GROWTH_MIN), GROWTH_MAX)
 
     async def _stored_s(self, client: Client) -> float:
         """Return the age of the period's oldest usable reading, or the whole period if the search takes too long."""
@@ -109,7 +119,8 @@ class Trial:
                 await self._subscribe(client, self._usable, self._period_s) as readings,
             ):
                 if oldest := await readings.take(1):
-                    return min(time.time() - oldest[0].time, self._period_s)
+                    self._oldest_s = oldest[0].time
+                    return min(time.time() - self._oldest_s, self._period_s)
                 # A misspelt attribute must not look like a quiet week.
                 having = "".join(f" and has {name}" for name in self._needed)
                 self._notes["empty"] = f"No reading of this period matches the filter{having}. Check the names."
