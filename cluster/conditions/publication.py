@@ -91,6 +91,8 @@ class ResultWriter:
         """
         own = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
+        if facts.what == "retired" and NOTE_ATTRIBUTE in own:
+            valid_for_ms = min(valid_for_ms, 60_000)  # an evicted key must free its retained result too
         key = self._replacing_key(facts, own) if valid_for_ms else ""
         keyed = self._key_attributes(facts)
         if self._definition.kind != "shared":

@@ -137,6 +137,7 @@ class Parts:
         validity = self.validity = Validity(
             slot=slot, incarnation=incarnation, config=config, send=channel.send, journal=journal
         )
+        folds.retained_fills = validity.store.fills
         forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(
             config=config,

@@ -20,7 +20,7 @@ minus the steps of the wall clock, so that setting the clock neither fires nor d
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from heapq import heapify, heappop, heappush
 from itertools import chain
 from operator import attrgetter, itemgetter
@@ -40,6 +40,7 @@ from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, RuleResult, size_of
 from cluster.folding.saved_state import FORMAT, FoldState, decode_state, replay_steps
 from cluster.folding.side_messages import SideMessages
+from cluster.folding.silence import WatchedRow, eviction_of
 from cluster.folding.skips import REASONS, clears_retained, value_text
 from cluster.folding.spans import Months, Readings
 from cluster.folding.table import RowStep, RowTable
@@ -53,6 +54,8 @@ FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
 TIMER_SLACK = 64
 """A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * scheduled keys + this number."""
+EVICTION_PAUSE_US = 60_000_000
+"""The longest time between two batches of silent keys that are evicted."""
 ONE_KEY = key_of_values(())
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
@@ -105,6 +108,8 @@ class Fold:
         """The key of the most recent reading; None if that reading has no key."""
         self.buckets: int | None = None
         """The buckets whose keys this part of a divided condition processes; None for all keys."""
+        self.is_space_short: Callable[[], bool] = bool
+        """Returns whether half of a limit outside the rule's budget is used, such as that on retained results."""
         self._reset()
         self._sweep_us = since_us + self.limits.forget_us
         for key in query.expected_keys():
@@ -131,6 +136,8 @@ class Fold:
         self._scheduled: dict[Key, int] = {}
         self._waiting: list[tuple[int, str, int, int, Arrival, Key]] = []
         """With `ordered` and without `at`: a heap of the readings buffered until the clock reaches them."""
+        self._long_silent: list[tuple[Key, int]] = []
+        """The idle keys that are kept only because they are silent, each with its row's time. The oldest is last."""
 
     @property
     def size(self) -> int:
@@ -156,8 +163,7 @@ class Fold:
         key = self.last_key = self._key_of(arrival, attributes)
         if key is not None and self.buckets is not None and not self.buckets & bucket_bit(key):
             return []  # it was matched before the key was given to another part, which has it too
-        if self._is_alarm and CONTENT in attributes and (reason := self._why_no_reading(attributes)):
-            self.skips.add(reason, REASONS[reason])
+        if self._is_alarm and CONTENT in attributes and self._skips_message(key, attributes, arrival.time_us):
             return []
         if key is None:
             needs = key_needs(self.query)
@@ -166,24 +172,34 @@ class Fold:
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
         unusable = self._values.unusable(attributes)
+        # Two keys give way, because the new one may need more memory than an old one.
+        results = self._evict_silent(2) if self._long_silent and key not in self.rows else []
         if self._event_time is None:
-            results = self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us)
+            results += self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us)
         else:
             rule_us = now_us - self._skew_us
-            results = self._event_time.take(key, arrival, attributes, rule_us, now_us, is_usable=unusable is None)
+            results += self._event_time.take(key, arrival, attributes, rule_us, now_us, is_usable=unusable is None)
             self._schedule(key)
         if unusable is not None and self.skips.latest is None:
             self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
         return self._numbered(results) if results else results
 
-    def _why_no_reading(self, attributes: dict[str, Any]) -> str:
-        """Return the reason for which an alarm skips an MQTT message, or ""."""
+    def _skips_message(self, key: Key | None, attributes: dict[str, Any], now_us: int) -> bool:
+        """Return whether an alarm skips an MQTT message because it is not a reading, and count it if so."""
         content = attributes[CONTENT]
         if type(content) is str and len(content) > 2 and content[:2] in PLAIN_HEADS:
-            return ""  # the usual case: a payload without a mark
+            return False  # the usual case: a payload without a mark
         if clears_retained(attributes):
-            return "cleared"
-        return "" if self.side_messages.is_used(attributes) else "no_reading"
+            self.skips.add("cleared", REASONS["cleared"])
+            return True
+        is_used, row = self.side_messages.is_used(attributes), None if key is None else self.rows.get(key)
+        is_unwatched = row.silence.newest is None if isinstance(row, WatchedRow) else row is None
+        if key is not None and is_unwatched and self.side_messages.is_ignored_heartbeat(key, attributes, now_us):
+            advice = f"to count them, name their topic in the filter ({value_text('topic', attributes)})"
+            self.skips.add("unwatched", f"{REASONS['unwatched']}; {advice}")
+        elif not is_used:
+            self.skips.add("no_reading", REASONS["no_reading"])
+        return not is_used
 
     def _key_of(self, arrival: Arrival, attributes: dict[str, Any]) -> Key | None:
         return ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
@@ -275,6 +291,10 @@ class Fold:
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
             results += self._evict_idle(clock_us)
+        if self._long_silent and (evicted := self._evict_silent(most)):
+            results += evicted
+            if len(evicted) >= most:
+                self._sweep_us = min(self._sweep_us, clock_us + EVICTION_PAUSE_US)
         return self._numbered(results)
 
     @property
@@ -466,7 +486,9 @@ class Fold:
         """Evict the keys that have been idle for `limits.forget_us`, have no timer, and whose windows are empty.
 
         State that never expires, such as a last value or a total, is evicted only when space is short, with a notice.
+        So is a silent key, by `_evict_silent`.
         """
+        self._long_silent.clear()
         self._sweep_us = clock_us + self.limits.forget_us // 8
         if self._event_time is None:
             lags = {key: one.lag_us for key, one in self.timelines.items()}
@@ -483,11 +505,31 @@ class Fold:
             if has_timer or (row is not None and not self._rule.is_evictable(row)):
                 continue
             retention_us = 0 if row is None else self._rule.retention_us(row)
+            if row is not None and self.query.silent is not None and self._rule.current(row):
+                if self._per is not None and not idle_us < retention_us < NEVER:
+                    self._long_silent.append((key, row.time_us))
+                continue
             if retention_us == NEVER and self._per is not None and self.table.is_half_full:
                 results += self._results_of(key, [RuleResult("forgotten", self._time_of(key, clock_us))])
             elif retention_us > idle_us:
                 continue
             self._remove(key)
+        self._long_silent.reverse()
+        return results
+
+    def _evict_silent(self, most: int) -> list[RuleResult]:
+        """While space is short, evict up to `most` of the keys that have been silent longest, and end their alarms."""
+        results: list[RuleResult] = []
+        while self._long_silent and len(results) < most and (self.table.is_half_full or self.is_space_short()):
+            key, time_us = self._long_silent.pop()
+            row = self.rows.get(key)
+            if row is not None and row.time_us == time_us and self._due_of(key) == NEVER:
+                at_us = self._time_of(key, self.clock_us)
+                ends = [eviction_of(one, at_us) for one in self._rule.current(row)]
+                if self._rule.retention_us(row) == NEVER:
+                    ends.append(RuleResult("forgotten", at_us))
+                results += self._results_of(key, ends)
+                self._remove(key)
         return results
 
     def time_of_key(self, key: Key, now_us: int) -> int:

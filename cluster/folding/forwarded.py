@@ -35,8 +35,10 @@ from cluster.folding.windows import NEVER
 from cluster.reading_time import first_accepted_s
 from cluster.wire.results import SCOPE_ATTRIBUTE
 
-TIMELINE_SIZE = 300
-"""Estimated memory of a key's timeline, in bytes."""
+TIMELINE_SIZE, TIME_SIZE = 300, 120
+"""Estimated memory in bytes of a key's timeline, and of the time of a key without a row."""
+REMEMBER_FILL = 1 / 4
+"""The times of keys without a row are dropped at this share of the budget, before they displace any state."""
 NO_OUTAGES = Outages()
 
 
@@ -80,6 +82,9 @@ class ForwardedKeys:
         self.timelines: dict[Key, Timeline] = {}
         self.waiting: dict[str, dict[Key, None]] = {}
         """The keys with a timer that is due but lacks proof, by forwarder."""
+        self._is_alarm = query.when is not None
+        self._newest_us: dict[Key, int] = {}
+        """The wall-clock time of the newest reading of keys that need no row. It only sets `late`, and is not saved."""
 
     def take(
         self, key: Key, arrival: Arrival, attributes: dict[str, Any], arrived_us: int, clock_us: int, skew_us: int
@@ -106,6 +111,7 @@ class ForwardedKeys:
         self._remove_wait(key)
         self.put(key, Timeline(forwarder, shift_us, lag_us))
         is_late = own_us < newest_us and own_us + offset_us < clock_us
+        is_late = is_late or self._newest_us.get(key, 0) - SKEW_US > own_us + shift_us
         at_us, until_us = (own_us, -NEVER) if self._rule.by_clock else (newest_us, newest_us)
         results = self._run(
             key,
@@ -115,7 +121,17 @@ class ForwardedKeys:
         for one in results:
             if one.what == "back":  # the first reading of a backlog is older than the `silent` that the cut caused
                 one.at_us = max(one.at_us, one.since_us + self._silent_us)
+        if self._is_alarm and key not in self._table.rows:
+            self._remember(key, own_us + shift_us)
         return results
+
+    def _remember(self, key: Key, wall_us: int) -> None:
+        if key not in self._newest_us:
+            if len(self._newest_us) >= self._table.limits.parts or self._table.budget.fill >= REMEMBER_FILL:
+                self._table.charge(-sum(TIME_SIZE + len(one) for one in self._newest_us))
+                self._newest_us.clear()
+            self._table.charge(TIME_SIZE + len(key))
+        self._newest_us[key] = max(self._newest_us.get(key, 0), wall_us)
 
     def _take_outdated(self, key: Key, attributes: dict[str, Any], age_us: int) -> None:
         """Count a reading in the windows that still cover it, or skip it. The key's alarm and forwarder stay."""

@@ -12,13 +12,19 @@ from typing import Any
 
 from cluster.devices import READING, message_kind
 from cluster.folding.hints import filter_tree, sought_texts
-from cluster.folding.needs import alarms_on_absence, key_needs, unfit_name, value_needs
+from cluster.folding.keys import Key
+from cluster.folding.lexer import SECOND
+from cluster.folding.needs import alarms_on_absence, key_needs, reach_us, unfit_name, value_needs
 from cluster.folding.query import Query
 from cluster.language import tree
 from cluster.payloads.presets import SIDE_TOPICS, STANDARD_TOPICS
 
 TOPIC_CHARACTERS = 256
 """Longer texts in a filter are not compared with the side topics, some of whose patterns take quadratic time."""
+FIRST_READING_US = 600 * SECOND
+"""A device that has come online should send a reading within this time, or within a shorter `silent`."""
+SAMPLED_KEYS = 16
+"""One heartbeat is enough for a warning, so only this many keys without a reading are tracked."""
 
 
 class SideMessages:
@@ -28,6 +34,8 @@ class SideMessages:
         keys = key_needs(query)
         self._needs = {name: kinds for name, kinds in value_needs(query).items() if name not in keys}
         self._counts_all = query.when is not None and not self._needs and not alarms_on_absence(query)
+        self._timeout_us = query.silent or ((reach_us(query) or FIRST_READING_US) if alarms_on_absence(query) else 0)
+        self._first_seen_us: dict[Key, int] = {}
         self.set_filter("true")
 
     def set_filter(self, filter: str) -> None:
@@ -42,6 +50,18 @@ class SideMessages:
         if self._named is None:
             self._named = _named_kinds(filter_tree(self._filter))
         return kind != "offline" and kind in self._named
+
+    def is_ignored_heartbeat(self, key: Key, attributes: Mapping[str, Any], now_us: int) -> bool:
+        """Record a message of a key that has had no reading, and return whether the key keeps sending only these."""
+        if not self._timeout_us or message_kind(attributes) not in ("online", "response"):
+            return False
+        seen = self._first_seen_us
+        if len(seen) >= SAMPLED_KEYS and key not in seen:
+            if now_us - seen[oldest := next(iter(seen))] < 2 * self._timeout_us:
+                return False
+            del seen[oldest]
+        is_overdue = now_us - seen.setdefault(key, now_us) >= min(self._timeout_us, FIRST_READING_US)
+        return is_overdue and not self.is_sign_of_life(attributes)
 
     def is_used(self, attributes: Mapping[str, Any]) -> bool:
         """Return whether `when` or `silent` uses a message."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import msgspec
+
 from cluster.folding.condition import ConditionRow, ConditionRule
 from cluster.folding.outages import Outages
 from cluster.folding.query import Query
@@ -12,7 +14,8 @@ from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, R
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
 from cluster.language.tree import Scalar
-from cluster.wire.content import CONTENT
+from cluster.wire.content import CONTENT, take_content
+from cluster.wire.results import NOTE_ATTRIBUTE
 
 
 class SilenceRow(FoldRow, array_like=True, tag=11):
@@ -21,6 +24,14 @@ class SilenceRow(FoldRow, array_like=True, tag=11):
     is_silent: bool = False
     is_expected: bool = False
     newest: Arrival | None = None
+
+
+def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
+    """Return the result that ends an evicted key's silence. It repeats the attributes, to reach the same filters."""
+    own = {} if silent.arrival is None else msgspec.msgpack.decode(silent.arrival.payload)
+    take_content(own)
+    added = {"state": "silent", NOTE_ATTRIBUTE: "the device was silent for a long time, and new ones need the space"}
+    return RuleResult("retired", at_us, values=added | own | added)
 
 
 class SilenceRule(Rule):
@@ -83,8 +94,8 @@ class SilenceRule(Rule):
         return False
 
     def is_evictable(self, row: SilenceRow) -> bool:
-        """Return whether an idle key's state may be evicted: not while it is silent, or if `expect` lists it."""
-        return not (row.is_silent or row.is_expected)
+        """Return whether an idle key's state may be evicted: yes, unless the rule's `expect` option lists it."""
+        return not row.is_expected
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
         return f"the last reading arrived {seconds_text(now_us - row.heard_us)} ago"
@@ -180,7 +191,7 @@ class WatchedConditionRule(Rule):
         return False
 
     def is_evictable(self, row: WatchedRow) -> bool:
-        """Return whether an idle key may be evicted: it has no active alarm and `expect` does not list it."""
+        """Return whether an idle key may be evicted: its `when` alarm is off and `expect` does not list it."""
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
     def retention_us(self, row: WatchedRow) -> int:

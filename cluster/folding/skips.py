@@ -17,6 +17,7 @@ REASONS = {
     "full": "the rule has no capacity for a new key",
     "cleared": "the message only clears a retained MQTT message",
     "no_reading": "the message is not a reading, but a will or a message on a side topic",
+    "unwatched": "the key sends only availability messages or responses, so its silence is not detected",
     "private": "the privacy rule `never` withholds the reading, or cannot decide it",
 }
 SHOWN_CHARACTERS = 40

@@ -155,7 +155,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
             "report"            the values of `show`, which are in `attributes`
             "full"              the rule lost state or precision at a limit; see the attributes `reason` and `count`
             "forgotten"         an idle key's state was deleted to free memory
-            "retired"           a device's state was deleted on request
+            "retired"           a device's state was deleted on request, or after a long silence to free space
             "restarted"         the rule lost its state, for example with the connection
 
         The manual describes each kind in docs/reference/rules.md.

@@ -17,7 +17,8 @@ permission changes, because their state may hold readings that the user may no l
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Any
 
@@ -50,6 +51,7 @@ from cluster.folding.fold import Fold
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, RuleResult
 from cluster.folding.skips import REASONS
+from cluster.folding.table import SUMMARY_FILL
 from cluster.language.evaluate import evaluate
 from cluster.messages import ValidPublication
 from cluster.messages.ids import SESSION_MASK
@@ -135,6 +137,8 @@ class Folds:
         self.reconnect_us = 1_000_000 * settings.reconnect_grace_s
         self.budgets = FoldBudgets(settings)
         self._limits = self.budgets.limits
+        self.retained_fills: Callable[[], Iterable[tuple[str, float, str]]] = tuple
+        """Returns the use of the limits on retained publications, whose store is created after this object."""
         self._private = {PUBLISHER_PREFIX + name: Never(text, payloads) for name, text in settings.private.items()}
         """The readings that the conditions whose results leave the site must skip, by client id."""
         self.clock_us = 0
@@ -192,6 +196,7 @@ class Folds:
         fold = None if query is None else Fold(query, start_us, self._limits, for_rows, session.context)
         if fold is not None:
             fold.side_messages.set_filter(filter)
+            fold.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
         if fold is not None and session.is_condition:
             fold.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
@@ -568,6 +573,10 @@ class Folds:
         for folded in seen:
             self.schedule(folded)
         self.forwarders.tick()
+
+    def _is_space_short(self, *, is_retained: bool) -> bool:
+        fills = [fill for _, fill, _ in self.retained_fills()] if is_retained else []
+        return max([self.budgets.rows.key_fill, *fills]) >= SUMMARY_FILL
 
     def _confirm(self, folded: FoldedSubscription[Session], progress: FoundProgress) -> None:
         """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""

@@ -5,14 +5,15 @@ from __future__ import annotations
 import pytest
 
 from cluster.folding.fold import Fold
+from cluster.folding.rows import FoldLimits
 from cluster.folding.subscription import read_subscription
 from cluster.wire.content import About, Content, content_attributes
 from tests.support.rules.replay import SECOND, arrival_of, changes
 
 
-def fold_of(text):
+def fold_of(text, **limits):
     filter, query = read_subscription(text)
-    fold = Fold(query, 0)
+    fold = Fold(query, 0, FoldLimits(**limits))
     fold.side_messages.set_filter(filter)
     return fold
 
@@ -78,3 +79,31 @@ def test_a_dip_does_not_move_the_start_of_an_alarm():
         take(fold, second, x=x)
         assert [one.since_us for one in fold.current()] == [SECOND]
     assert [(one.what, one.since_us) for one in fold.advance(99 * SECOND)] == [("left", 50 * SECOND)]
+
+
+@pytest.mark.parametrize("rule", ["silent 1h", "silent 1h at t", "when x > 8 silent 1h"])
+def test_keys_that_were_silent_for_long_give_way_to_a_burst_of_new_ones(rule):
+    fold, later = fold_of(f"true then {rule} per k", keys=10), 9 * 86_400
+    for key in range(4):
+        take(fold, 1 + key, k=key)
+    assert [one.what for one in fold.advance(later * SECOND)] == ["silent"] * 4
+    results = []
+    for key in (0, *range(10, 19)):
+        attributes = {"k": key, "t": later}
+        results += fold.take(arrival_of(key, later, attributes), attributes, later * SECOND)
+    results += fold.advance((later + 60) * SECOND)
+    ends = [(one.what, one.values["state"], one.values["k"]) for one in results if one.what != "back"]
+    assert ends == [("retired", "silent", key) for key in (1, 2, 3)]
+    assert len(fold.rows) == 10
+
+
+@pytest.mark.parametrize("kind", ["online", "response"])
+@pytest.mark.parametrize("rule", ["silent 30s", "when x > 8 silent 30s", "when count(30s) < 1"])
+def test_a_heartbeat_that_the_rule_ignores_is_reported(rule, kind):
+    fold = fold_of(f"true then {rule} per k")
+    for second, one in ((1, kind), (2, kind), (3, None), (20, None), (40, kind)):
+        take(fold, second, one, x=1)
+    assert "unwatched" not in fold.skips.counts
+    for second in (50, 70, 90):
+        take(fold, second, kind, k="heartbeat", x=1)
+    assert fold.skips.counts["unwatched"][0] == 1

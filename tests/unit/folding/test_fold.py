@@ -127,7 +127,7 @@ def test_folds_share_a_budget() -> None:
     assert (point.keys, point.size) == (0, 0)
 
 
-def test_a_silent_key_is_never_forgotten() -> None:
+def test_a_silent_key_is_kept_while_there_is_space() -> None:
     fold = Fold(parse_query("when x > 1 silent 1h expect ('a') per k"), 0)
     for number, (name, x) in enumerate([("a", 0), ("b", 0), ("c", 5)]):
         fold.take(arrival_of(number, 0, {"k": name, "x": x}), {"k": name, "x": x}, 0)

@@ -251,3 +251,11 @@ def test_cuts_shorter_than_late_change_no_report(options):
     first = random.SystemRandom().randrange(1 << 32)
     for seed in range(first, first + 200):
         assert reports_behind_gateways(rule, seed, 0.05) == reports_behind_gateways(rule, seed, 0) != [], seed
+
+
+def test_an_overtaken_backlog_is_late_also_for_a_key_without_state():
+    fold, results = Fold(parse_query("when x > 8 per k"), START * SECOND), []
+    for key, taken, x in (("a", 600, 4), ("a", 0, 12), ("a", 10, 4), ("b", 20, 12)):
+        attributes = {"k": key, "x": x, "edge.time": START + taken}
+        results += fold.take(arrival_of(1, START + 600, attributes), attributes, (START + 600) * SECOND)
+    assert [(one.what, one.late) for one in results] == [("entered", True), ("left", True), ("entered", False)]

@@ -146,3 +146,26 @@ async def test_a_timer_fires_for_a_quiet_gateway_and_waits_for_one_that_is_cut(t
         async with gateway(tmp_path, home, city.url):
             found = await take(alarms, 1)
         assert [(one.per, round(one.at - one.attributes["edge.time"], 3)) for one in found] == [("open", 1)]
+
+
+@pytest.mark.full
+@conversation
+async def test_a_report_with_late_waits_for_the_backlog_of_a_gateway(tmp_path):
+    async with (
+        edge_broker(tmp_path / "home") as home,
+        edge_broker(tmp_path / "city", folding={"grace_ms": 100}) as city,
+        connect(home.url) as meter,
+        connect(city.url) as reader,
+    ):
+        rule = "exists x then show sum(x) as x every 1s per k late "
+        patient, hasty = await reader.subscribe(rule + "1h"), await reader.subscribe(rule + "1s")
+        async with gateway(tmp_path, home, city.url) as first:
+            await first.up.subscribed()
+            await meter.publish({"k": "a", "x": 1})
+            await take(hasty, 1)
+            assert [one.attributes for one in await take(patient, 1)] == [{"x": 1}]
+        await meter.publish({"k": "a", "x": 2})
+        await reader.publish({"k": "b", "x": 3})
+        assert [one.attributes for one in await take(hasty, 1)] == [{"x": 3, "missing_gateways": 1}]
+        async with gateway(tmp_path, home, city.url):
+            assert [one.attributes for one in await take(patient, 2)] == [{"x": 2}, {"x": 3}]
