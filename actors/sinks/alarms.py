@@ -48,9 +48,15 @@ class AlarmSource:
         self._config = config
         self._connect = connect
         self._admin: Admin | None = None
-        self._filter, has_rule = parse_sink_filter(settings.filter)
-        self.misses_ends = not has_rule and bool(settings.user or attributes_of(self._filter) - {NAME_ATTRIBUTE})
-        """Whether the filter or the permission can select an alarm's start but not its end, as `temp > 20` does."""
+        self._filter, self.has_rule = parse_sink_filter(settings.filter)
+        self.selects_alarms = self.has_rule or NAME_ATTRIBUTE in attributes_of(self._filter)
+        self.misses_ends = False
+        """Whether only `active` can show that an alarm has ended."""
+        if settings.user or attributes_of(self._filter) - {NAME_ATTRIBUTE}:
+            self.expect_missing_ends()  # a filter or permission such as `temp > 20` selects a start but not its end
+
+    def expect_missing_ends(self) -> None:
+        self.misses_ends = not self.has_rule  # `active` does not list the alarms of the sink's own rule
 
     async def admin(self) -> Admin:
         self._admin = self._admin or await asyncio.to_thread(open_admin, self._config)

@@ -28,6 +28,8 @@ PATH = "api/v2/alerts"
 ALERTS_PER_REQUEST = 500
 TEST_S = 120.0
 """How long a test alert fires. Alertmanager sends nothing for one that ends within its `group_wait`."""
+SKEW_S = 10.0
+"""How far an alert's end is backdated. Alertmanager ignores an end that is in the future by its own clock."""
 
 Alert = dict[str, Any]
 
@@ -43,7 +45,9 @@ class AlertmanagerDestination(WebhookDestination):
         self._severities: dict[object, str] = {}
         """The conditions' present severities, which can differ from those in their earlier results."""
         self._written: set[str] = set()
-        """The alarms that have started or ended since the latest round began, of which that round knows too little."""
+        """The alarms that have started or ended since the latest round began. Its search may be out of date."""
+        self._unlisted: dict[str, Notification] = {}
+        """The starts that no search has found yet. A start is never found if there was no space to retain it."""
         self._posting = asyncio.Lock()
 
     async def write(self, batch: Sequence[Notification]) -> int:
@@ -57,18 +61,24 @@ class AlertmanagerDestination(WebhookDestination):
                 self._written.add(name)
                 if one.what in STARTS:
                     self._severities.pop(one.attributes[NAME_ATTRIBUTE], None)  # this result may be newer
+                    self._unlisted[name] = one
                 else:  # an earlier run of the sink may have fired it
                     self._firing.setdefault(name, self._alert(one))
-                await self._change({name: one if one.what in STARTS else None})
+                    self._unlisted.pop(name, None)
+                await self._change({name: self._unlisted.get(name)})
         return 1
 
     async def resend(self, source: AlarmSource, muting: MutingDestination) -> None:
         """Post all active alarms, and resolve those whose end has not arrived. Raises KittiwakeError."""
-        # A result is delivered before it is retained, so a recent start can be missing from the search.
+        # A result is delivered before it is retained, so the search can miss a recent start or end.
         recent, self._written = self._written, set()
         self._severities = {one["name"]: one["severity"] for one in await (await source.admin()).conditions()}
         active = await muting.unmuted(self._firing)
-        names = [*(active.keys() | (self._firing.keys() - recent))]
+        for name in self._unlisted.keys() - self._written:
+            if name in active or (source.misses_ends and name not in recent):
+                del self._unlisted[name]
+        active |= self._unlisted
+        names = [*(self._firing.keys() | (active.keys() - recent))]
         for at in range(0, len(names), ALERTS_PER_REQUEST):
             async with self._posting:
                 part = names[at : at + ALERTS_PER_REQUEST]
@@ -79,9 +89,10 @@ class AlertmanagerDestination(WebhookDestination):
     async def _change(self, starts: dict[str, Notification | None]) -> None:
         """Fire the alarms that have a start, and resolve those with None."""
         firing = {name: self._alert(one) for name, one in starts.items() if one is not None}
+        end = iso_time(time.time() - SKEW_S)
         # The labels identify an alert, so one with another severity does not replace the earlier alert.
         ended = [
-            old | {"endsAt": iso_time(time.time(), "milliseconds")}
+            old | {"startsAt": min(old["startsAt"], end), "endsAt": end}
             for name in starts
             if (old := self._firing.get(name)) and (name not in firing or firing[name]["labels"] != old["labels"])
         ]

@@ -108,8 +108,8 @@ class Destination(abc.ABC):
         """Store what must outlast the acknowledgement of the single notifications so far. Raises KittiwakeError."""
         return
 
-    def discard(self, notification: Notification) -> None:
-        """Record that the consumer has given up on a notification without a position (`Consumer.add`)."""
+    def take_back(self, notification: Notification) -> None:
+        """Keep an undeliverable notification that has no position (`Consumer.add`), and thus gets no dead letter."""
         return
 
     async def close(self) -> None:
@@ -363,10 +363,8 @@ class Consumer:
                 await head.reject(reason)
                 progress.dead_letters += 1
             else:
-                self._destination.discard(head)
-                self._has_written.set()
-                progress.dropped += 1
-            progress.record_failure(self._name, f"{'dead letter' if head.position else 'dropped'}: {reason}")
+                self._destination.take_back(head)
+            progress.record_failure(self._name, f"{'dead letter' if head.position else 'held again'}: {reason}")
             progress.last_loss = time.time()
             self._record_progress(lane, failed[0], 0)
         elif decision.delay_s:

@@ -23,11 +23,13 @@ from cluster.client import Notification
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
 from cluster.mutes import CACHED_S, HeldAlarm, Mute, MuteState
-from cluster.wire.results import fact_attributes
+from cluster.wire.results import STATE_NOTICES, fact_attributes
 
 POLL_S = 0.5
 ASK_S, ASK_AGAIN_S = 2.0, 5.0
 """How long an alarm waits for the list of mutes, and for how long the previous list is used if there is no reply."""
+RELEASE_AGAIN_S = 900.0
+"""How long a start is held again after the consumer has given up on it."""
 
 
 class MutingDestination(Destination):
@@ -51,6 +53,7 @@ class MutingDestination(Destination):
         self._ignores_mutes = ignores_mutes
         self._state, self._fresh_until_s = MuteState(), -math.inf
         self._unsaved: dict[str, HeldAlarm | None] = {}
+        self._next_save_s = -math.inf
         self._released: dict[str, Notification] = {}
         """The held starts that are back in the consumer's queue."""
         self._checked: list[Mute] | None = None
@@ -59,7 +62,11 @@ class MutingDestination(Destination):
 
     async def load(self) -> None:
         """Read the alarms that earlier runs have held. Raises KittiwakeError."""
-        self._state = await self._ask(sink=self._sink)
+        try:
+            self._state = await self._ask(sink=self._sink)
+        except KittiwakeError:
+            if self._source.selects_alarms:  # other sinks need not wait for a coordinator
+                raise
         self.held = self._state.held
 
     def order_key(self, notification: Notification) -> object:
@@ -67,12 +74,15 @@ class MutingDestination(Destination):
 
     async def write(self, batch: Sequence[Notification]) -> int:
         (one,) = batch
-        if (name := alarm_of(one)) is None:
-            return await self._inner.write(batch)
-        if await self._withholds(name, one):
+        if one.what in STATE_NOTICES:  # the rule has lost its state, so its alarms may never end
+            self._source.expect_missing_ends()
+            for stale in [*self.held] if self._source.has_rule else ():
+                self._set(stale, None)
+        if (name := alarm_of(one)) and await self._withholds(name, one):
             return SKIPPED
         count = await self._inner.write(batch)
-        self._set(name, None)
+        if name and self._released.get(name) is one:
+            self._set(name, None)
         return count
 
     async def _withholds(self, name: str, one: Notification) -> bool:
@@ -83,20 +93,19 @@ class MutingDestination(Destination):
             self._set(name, None)
             return held is not None and not held.may_be_sent and one.what != "full"  # a loss of state is always news
         await self._refresh()
-        if name in self.held:  # a redelivery, or a new alarm after an end that the sink's filter does not select
-            self._hold(name, one, self.held[name].may_be_sent)
-            return True
-        if not self._is_muted(one):
-            return False
-        if self._state.is_full:
-            self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
-            return False
-        self._hold(name, one, may_be_sent=False)
-        return True
-
-    def _hold(self, name: str, one: Notification, may_be_sent: bool) -> None:
+        # An alarm is held already after a redelivery, or after an end that the sink's filter does not select.
+        if (held := self.held.get(name)) is None:
+            if not self._is_muted(one):
+                return False
+            if self._state.is_full:
+                self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
+                return False
         payload = one.payload if one.content is None else one._payload
+        may_be_sent = held.may_be_sent if held else one.redelivered
         self._set(name, HeldAlarm(one._run, one.sequence, payload, one._rule_facts, may_be_sent))
+        if held or self._checked != self._in_force():
+            self._check_again(name)
+        return True
 
     def _is_muted(self, start: Notification) -> bool:
         """Return whether an alarm began during a present mute. An earlier alarm may have been sent, so it passes."""
@@ -116,31 +125,39 @@ class MutingDestination(Destination):
         """Return the active alarms, except the unsent ones that are held or will be when the queue delivers them."""
         active = await self._source.active()
         await self._refresh()
-        return {name: one async for name, one in in_turns(active.items()) if name in sent or self._passes(name, one)}
+        return {
+            name: one
+            async for name, one in in_turns(active.items())
+            if name in sent or not (name in self.held or self._is_muted(one))
+        }
 
-    def _passes(self, name: str, start: Notification) -> bool:
-        return self.held[name].may_be_sent if name in self.held else not self._is_muted(start)
+    def take_back(self, notification: Notification) -> None:
+        asyncio.get_running_loop().call_later(RELEASE_AGAIN_S, self._check_again, str(alarm_of(notification)))
 
-    def discard(self, notification: Notification) -> None:
-        self._set(str(alarm_of(notification)), None)
+    def _check_again(self, name: str) -> None:
+        self._released.pop(name, None)
+        self._checked = None
 
     def _set(self, name: str, alarm: HeldAlarm | None) -> None:
         if alarm is not None:
             self.held[name] = self._unsaved[name] = alarm
-            self._checked = None
         elif self.held.pop(name, None):
             self._unsaved[name] = None
             self._released.pop(name, None)
 
     async def flush(self) -> None:
         async with self._saving:
-            changes, self._unsaved = self._unsaved, {}
+            if not self._unsaved:
+                return
+            await asyncio.sleep(max(0, self._next_save_s - time.monotonic()))
+            changes, self._unsaved, begun_s = self._unsaved, {}, time.monotonic()
             try:
-                if changes:
-                    self._state.is_full = (await self._ask(sink=self._sink, changes=changes)).is_full
+                self._state.is_full = (await self._ask(sink=self._sink, changes=changes)).is_full
             except BaseException:
                 self._unsaved = changes | self._unsaved
                 raise
+            # Each save rewrites the coordinator's whole state, so take only about a tenth of the coordinator's time.
+            self._next_save_s = time.monotonic() + min(1.0, 9 * (time.monotonic() - begun_s))
 
     async def _ask(self, **request: object) -> MuteState:
         return await (await self._source.admin())._mute_state(**request)
@@ -176,12 +193,13 @@ class MutingDestination(Destination):
     async def _release(
         self, due: dict[str, HeldAlarm], consumer: Consumer, catch_up: Callable[[], Awaitable[None]]
     ) -> None:
-        active = await self._source.active() if self._source.misses_ends else None
         await catch_up()  # an alarm's end may still be in the queue
+        active = await self._source.active() if self._source.misses_ends else None
         await self._refresh()
         starts = {}
         async for name, held in in_turns(due.items()):
             if self.held.get(name) is not held or self._mutes_of(start := _start_of(held)):
+                self._checked = None
                 continue
             if active is None or name in active:
                 starts[name] = self._released[name] = start if active is None else active[name]

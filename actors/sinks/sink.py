@@ -103,6 +103,7 @@ class SinkRunner:
         self._consumer: Consumer | None = None
         self._subscription: Subscription | None = None
         """The configured subscription, once it is the only one."""
+        self._source = AlarmSource(config, settings, lambda: self._connect(f"_alarms/{secrets.token_hex(4)}/"))
         self._muting: MutingDestination | None = None
         self._resend_failed_s: float | None = None
         """Since when the active alarms cannot be sent to Alertmanager, on the monotonic clock."""
@@ -112,6 +113,8 @@ class SinkRunner:
     def progress(self) -> Progress:
         if self._consumer is not None:
             self._consumer.refresh()
+        if self._progress.last_loss is not None:
+            self._source.expect_missing_ends()
         return self._progress
 
     def report(self) -> dict[str, Any]:
@@ -212,8 +215,7 @@ class SinkRunner:
         settings = self._settings
         if settings.postgres or settings.kafka:
             return []
-        source = AlarmSource(self._config, settings, lambda: self._connect(f"_alarms/{secrets.token_hex(4)}/"))
-        client_id = client_id_of(self._name, settings)
+        source, client_id = self._source, client_id_of(self._name, settings)
         self._muting = MutingDestination(client_id, destination, source, self._record_failure, settings.ignore_mutes)
         await self._muting.load()
         if settings.alertmanager is None:

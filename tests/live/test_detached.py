@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import signal
@@ -14,6 +15,7 @@ from tests.live.nodes_support import pytestmark  # noqa: F401
 from tests.live.ray_nodes import ray_cluster, raylet_of
 from tests.live.support import Machine, finished, settings_for
 from tests.support.processes import lives, parent
+from tests.support.sinks import Receiver
 from tests.support.waiting import wait_for
 
 
@@ -182,3 +184,37 @@ def test_a_reloaded_sink_moves_with_the_coordinator(raylets, store_url, tmp_path
     with psycopg.connect(store_url, autocommit=True) as database:
         wait_for(lambda: database.execute("SELECT n FROM public.r").fetchall() == [(1,), (2,)], "rows are missing")
     one.run("stop")
+
+
+@pytest.mark.slow
+def test_a_mute_and_its_held_alarms_move_with_the_coordinator(raylets, store_url, tmp_path):
+    def operate(receiver):
+        settings = settings_for(raylets, store_url) | {"web": {"enabled": False}}
+        settings["conditions"] = {"warm": "exists temp then when temp > 8 per truck"}
+        settings["sinks"] = {"a": {"filter": "exists condition", "webhook": {"url": receiver.url}}}
+        one = Machine(tmp_path / "one", settings)
+        one.run("up", "--detach")
+        secret = one.run("user", "add", "anna", "--role", "operator", "--yes")[0].strip()
+        login = {"KITTIWAKE_USER": "anna", "KITTIWAKE_PASSWORD": secret}
+
+        def holds(count):
+            wait_for(lambda: one.status().get("sinks", {}).get("a", {}).get("held") == count, f"not {count} held")
+
+        muted = one.run("alarm", "mute", "--condition", "warm", "--for", "1h")[0].split()[-1]
+        one.run("pub", '{"truck": 1, "temp": 9}', **login)
+        holds(1)
+        os.kill(first := one.status()["coordinator"]["pid"], signal.SIGKILL)
+        wait_for(lambda: one.status().get("coordinator", {}).get("pid", first) != first, "no other coordinator")
+        one.run("pub", '{"truck": 2, "temp": 9}', **login)
+        holds(2)
+        assert not receiver.requests
+        one.run("alarm", "unmute", muted)
+        holds(0)
+        assert [request.attributes["key"] for request in receiver.accepted] == [1, 2]
+        one.run("stop")
+
+    async def scenario():
+        async with Receiver() as receiver:
+            await asyncio.to_thread(operate, receiver)
+
+    asyncio.run(scenario())

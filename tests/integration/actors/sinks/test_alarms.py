@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
+import signal
 import socket
 import time
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
@@ -19,7 +23,7 @@ from actors.sinks.supervisor import running_sinks
 from cluster.client.core.attributes import AttributePacker
 from cluster.config.sinks import Sink, WebhookSink
 from cluster.coordinator import mutes
-from cluster.errors import ConfigError, RefusedError
+from cluster.errors import ConfigError, KittiwakeError, RefusedError
 from tests.support.brokers.edge import edge_broker, edge_config, write_users
 from tests.support.sinks import Receiver, notification, publish, running
 from tests.support.waiting import deadline, until
@@ -156,8 +160,9 @@ def test_an_archive_or_a_lack_of_space_overrides_a_mute(tmp_path, monkeypatch, i
     asyncio.run(scenario())
 
 
-def test_a_released_alarm_is_retried_and_counted_if_it_is_refused(tmp_path):
-    script = [503, 200, 400]
+def test_a_released_alarm_is_retried_and_held_again_if_it_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(muting, "RELEASE_AGAIN_S", 0)
+    script = [503, 200, 400, 200]
 
     async def scenario():
         async with (
@@ -170,7 +175,61 @@ def test_a_released_alarm_is_retried_and_counted_if_it_is_refused(tmp_path):
             await until(lambda: sink.report()["held"] == 2)
             await broker.admin.unmute(muted)
             await until(lambda: not sink.report()["held"])
-            assert (sent(receiver), sink.progress.dropped) == ([(1, "entered")], 1)
+            assert (sent(receiver), sink.progress.dropped) == ([(1, "entered"), (2, "entered")], 0)
+            assert "held again" in sink.progress.error
+
+    asyncio.run(scenario())
+
+
+def test_a_rule_that_restarts_under_another_permission_leaves_no_held_alarm(tmp_path):
+    write_users(tmp_path, ana={"receive": "all", "publish": "all"})
+    (tmp_path / "ana").write_text("ana")
+    own = {"user": "ana", "password_file": str(tmp_path / "ana")}
+
+    async def scenario():
+        async with Receiver() as receiver:
+            async with broker_for(tmp_path, receiver, RULE, **own) as broker, running(broker, "a") as sink:
+                muted = await mute(broker)
+                await report(broker, 9, "sold", user="ana", password="ana")
+                await until(lambda: sink.report()["held"])
+            write_users(tmp_path, ana={"receive": "truck == 'own'"})
+            async with broker_for(tmp_path, receiver, RULE, **own) as broker, running(broker, "a") as sink:
+                await broker.admin.unmute(muted)
+                await until(lambda: sent(receiver) and not sink.report()["held"])
+                assert sent(receiver) == [(None, "restarted")]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_held_alarms_outlast_a_killed_sink_process_in_a_cluster_with_an_output(tmp_path):
+    async def scenario():
+        async with Receiver() as receiver:
+            sinks = {"a": {"filter": "exists condition", "webhook": {"url": receiver.url}}}
+            async with (
+                edge_broker(tmp_path, sinks=sinks, conditions={"warm": RULE}, output={"path": "output"}) as broker,
+                running_sinks(broker.config, print),
+            ):
+                muted = await mute(broker)
+                await report(broker, 9, "over", "active")
+                await until(lambda: broker.coordinator.status()["sinks"]["a"].get("held") == 2)
+                os.kill((await broker.admin.sinks())["pid"], signal.SIGKILL)
+                await report(broker, 1, "over")
+                await until(lambda: broker.coordinator.status()["sinks"]["a"].get("held") == 1)
+                await broker.admin.unmute(muted)
+                await until(lambda: ("active", "entered") in sent(receiver))
+                assert ("over", "entered") not in sent(receiver)
+
+    asyncio.run(scenario())
+
+
+def test_a_sink_of_readings_starts_while_the_coordinator_does_not_answer(tmp_path, monkeypatch):
+    monkeypatch.setattr("cluster.admin.Admin._mute_state", AsyncMock(side_effect=KittiwakeError("no answer")))
+
+    async def scenario():
+        async with Receiver() as receiver, broker_for(tmp_path, receiver, "*") as broker, running(broker, "a"):
+            await report(broker, 9, 1)
+            await until(lambda: receiver.accepted)
 
     asyncio.run(scenario())
 
@@ -265,7 +324,23 @@ async def until_alerts(port, is_expected):
             await asyncio.sleep(0.05)
 
 
-def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_path):
+def test_an_alarm_that_is_not_retained_keeps_firing(tmp_path):
+    async def scenario():
+        async with Receiver() as receiver:
+            sinks = {"a": {"filter": "exists condition", "alertmanager": {"url": receiver.url, "resend_s": 0.05}}}
+            started = edge_broker(tmp_path, sinks=sinks, conditions={"warm": RULE}, valid={"publications": 8})
+            async with started as broker, running(broker, "a") as sink:
+                await report(broker, 9, *range(10))
+                await until(lambda: sink.progress.delivered == 10)
+                receiver.accepted.clear()
+                await until(lambda: len(receiver.accepted) > 4)
+                assert len(json.loads(receiver.accepted[-1].body)) == 10
+
+    asyncio.run(scenario())
+
+
+def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.sinks.alertmanager.time", SimpleNamespace(time=lambda: time.time() + 5))  # a fast clock
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     own = {"url": f"http://127.0.0.1:{port}", "resend_s": 0.2, "labels": {"site": "x"}}
