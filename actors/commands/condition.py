@@ -51,7 +51,7 @@ def condition() -> None:
 @click.argument("name")
 @click.argument("filter", callback=expand_area_files)
 @click.option("--of", "sources", multiple=True, metavar="NAME", help="Use this condition's results as the input.")
-@click.option("--replace", is_flag=True, help="Replace a different condition of this name. An alarm keeps its state.")
+@click.option("--replace", is_flag=True, help="Edit the condition of this name. Warns if its state is discarded.")
 @click.option("--severity", type=click.Choice(SEVERITIES), help="How serious its alarms are. Default: unchanged.")
 @cluster_option
 def define(
@@ -64,6 +64,8 @@ def define(
     kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
     """
     found = _ask(config_path, lambda admin: admin.define(name, filter, of=sources, replace=replace, severity=severity))
+    if "warning" in found:
+        click.echo(f"warning: {found['warning']}", err=True)
     known = None
     with contextlib.suppress(KittiwakeError):  # the condition is defined, so the command must not fail any more
         known = [one["name"] for one in _ask(config_path, lambda admin: admin.conditions())]
@@ -139,19 +141,21 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     """Delete the state of the device with these attribute values, so that it is no longer silent, alarming or ranked.
 
     The command affects conditions, shared rules and the rules of all clients. VALUE is a number, true, false or text;
-    write id='"17"' for text that looks like a number. Exit code 1 if no rule has state for the device.
-    Without --only, the device also leaves the console's list until its next reading.
+    write id='"17"' for text that looks like a number. Without --only, the device also leaves the console's list until
+    its next reading. Exit code 1 if there was nothing to delete.
 
     \b
     kittiwake condition retire truck=T1
     kittiwake condition retire customer=acme truck=T1 --only warm
     """
+    from actors.web.console.devices.directory import is_listed
+
     values = dict(map(_attribute, device))
+    had_row = not name and is_listed(chosen_config(config_path), values)
     rules = _ask(config_path, lambda admin: admin.retire(values, condition=name))
-    if not rules:
-        listed = "" if name else "; if the console lists such a device, it is removed there"
-        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}{listed}")
-    click.echo(f"retired in {rules} rule{'s' * (rules != 1)}")
+    if not rules and not had_row:
+        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}")
+    click.echo(f"retired in {rules} rule{'s' * (rules != 1)}" if rules else "removed from the list of devices")
 
 
 def _runs_on(found: dict[str, Any]) -> str:

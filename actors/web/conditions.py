@@ -24,11 +24,10 @@ from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, Active
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
-from cluster.devices import device_name
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
-from cluster.readings.reading import ReadingColumns, readings_of
+from cluster.readings.reading import ReadingColumns, readings_of, station_name
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
 
 log = logging.getLogger("kittiwake.web")
@@ -216,13 +215,11 @@ class ConditionAlarms:
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._quantities is None:
             return result
-        keys = self._site.config.device_keys
-        station = one.attributes.get(keys[-1])
+        station = one.attributes.get(self._columns.station)
         is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
         readings = readings_of(one.attributes, self._columns, one.time)
         values = tuple((each.quantity, each.value) for each in readings if each.quantity in self._quantities)
-        name = device_name(one.attributes, keys, fallback=False) if is_key else None
-        return result._replace(station=name, values=values, payload=b"")
+        return result._replace(station=station_name(station) if is_key else None, values=values, payload=b"")
 
 
 def results_filter(names: list[str] | None = None) -> str:
@@ -233,11 +230,10 @@ def results_filter(names: list[str] | None = None) -> str:
 
 def result_of(one: Notification) -> Result | None:
     """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
-    attributes = one.attributes
-    name = str(attributes[NAME_ATTRIBUTE])
-    if one.publisher != PUBLISHER_PREFIX + name:
-        return None  # any client can publish the attribute `condition`, but none has this id
-    if one.what == "left" and "since" not in attributes:
-        return None  # a device has left a ranking
+    if not one.publisher.startswith(PUBLISHER_PREFIX):
+        return None  # any client can publish the attribute `condition`, but none has such an id
+    attributes, name = one.attributes, one.publisher.removeprefix(PUBLISHER_PREFIX)
+    if attributes.get(NAME_ATTRIBUTE) != name or (one.what == "left" and "since" not in attributes):
+        return None  # a `left` without `since` is about a ranking
     key = str(attributes.get("key", ""))
     return Result(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, payload=one._payload)

@@ -37,6 +37,7 @@ CONSOLE = (
     *("login", "about", "status", "overview", "size", "clients", "payloads", "try", "find", "why", "listen"),
     *("health", "sinks", "sink-test", "sink-resend", "devices", "device", "device-chart", "device-message"),
     *("alarms", "alarm-acknowledge", "alarm-history", "alarm-mute", "alarm-unmute", "conditions", "condition-remove"),
+    *("device-csv", "device-attributes", "device-retire", "condition-trial-progress"),
 )
 DRAFTS = ("condition-check", "condition-trial", "condition-save")
 _UPGRADE = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"} | {

@@ -495,7 +495,7 @@ class Config(Settings, frozen=True):
     pipeline: Loads the readings into Delta Lake tables with Spark: `{to: FOLDER}`. It makes `output.all` default to
     true. Without `output.path`, the output is written to `output`, and kept for 7 days or up to 8 GiB.
     device_key: The attribute that names a device, or a list of them, such as `[customer, station]`. It is the default
-    `key` of the pipeline's tables. The map and the console use it unless `web.readings.station` is another attribute.
+    `key` of the pipeline's tables. The console uses it unless `web.readings.station` is another attribute.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -530,7 +530,7 @@ class Config(Settings, frozen=True):
 
     @property
     def device_keys(self) -> tuple[str, ...]:
-        """The attributes that name a device on the map and in the console."""
+        """The attributes that name a device in the console. The map's history is stored by `web.readings.station`."""
         station = self.web.readings.station
         keys = (self.device_key,) if isinstance(self.device_key, str) else self.device_key
         return keys if keys and station in ("station", *keys) else (station,)

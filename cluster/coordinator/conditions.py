@@ -35,11 +35,12 @@ from cluster.messages import (
     ConditionRequest,
     Definition,
     DefinitionsInForce,
+    Log,
     Peer,
     Send,
     StartCondition,
 )
-from cluster.messages.conditions import Device, DeviceRetired, PartReport, RetiredDevice
+from cluster.messages.conditions import Device, DeviceRetired, PartReport, RetiredDevice, restart_warning
 from cluster.wire.frames import Define
 
 START_AGAIN_MS = 500
@@ -75,6 +76,7 @@ class AwaitedChange(NamedTuple):
     request: ConditionRequest
     version: int
     removed: list[Definition]
+    former_generation: int | None
 
 
 class ConditionKeeper:
@@ -109,16 +111,27 @@ class ConditionKeeper:
 
     def start(self) -> None:
         """Load the conditions from the configuration."""
+        before = dict(self._list.by_name)
         self._list.configure()
+        self._shared.out.extend(map(Log, self._restart_warnings(before)))
         self._advance()
 
-    def users_changed(self) -> dict[str, str]:
-        """Apply changed user permissions to the conditions. Return the new state of those that stop, by name."""
+    def users_changed(self) -> list[str]:
+        """Apply changed user permissions to the conditions. Return a warning for each that stops or restarts."""
         before, after = dict(self._list.by_name), self._list.by_name
         self._list.follow_users()
         self._distribute()
         stopped = {name: one.state for name, one in after.items() if one.is_stopped and one != before[name]}
-        return stopped | {name: "removed" for name in before if name not in after}
+        stopped |= {name: "removed" for name in before if name not in after}
+        text = "the condition {} is {} with its user, and raises no more alarms"
+        return [text.format(*one) for one in stopped.items()] + self._restart_warnings(before)
+
+    def _restart_warnings(self, before: dict[str, Definition]) -> list[str]:
+        kept = (one for one in self._list.by_name.values() if one.name in before and not one.is_stopped)
+        return [text for one in kept if (text := restart_warning(one.name, before[one.name].generation, one.generation))]
+
+    def _generation_of(self, name: str) -> int | None:
+        return self._list.by_name[name].generation if name in self._list.by_name else None
 
     def take(
         self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce | DeviceRetired | PartReport
@@ -155,10 +168,11 @@ class ConditionKeeper:
         self._renewed_ms.pop(request.definition.name, None)  # the next tick restarts the lease
         if request.action == "renew" and request.definition.kind != "shared":
             return
+        former = self._generation_of(request.definition.name)
         removed = self._change(request, request.definition)
         if request.number:
             incarnation, version = self._shared.records[peer].incarnation, self._shared.stored.conditions_version
-            self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed))
+            self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed, former))
 
     def _retire(self, peer: Peer, request: ConditionRequest) -> None:
         self._list.check_retirement(request.definition)
@@ -170,6 +184,13 @@ class ConditionKeeper:
                 self._send(peer, ConditionAnswer(request.number, [], retired=rules))
 
         self._retirements.start(request.device, request.definition.name, self._shared.now_ms, reply)
+        if not request.definition.name:
+            self._store_retired(request.device, request.at_s)
+
+    def _store_retired(self, device: Device, at_s: float) -> None:
+        others = [one for one in self._shared.stored.retired if one.device != device]
+        self._shared.stored.retired = [*others, RetiredDevice(device, at_s)][-RETIRED_KEPT:]
+        self._shared.persist()
 
     def _retire_for_operator(self, command: ConditionsCommand) -> dict[str, Any]:
         number = command.retirement
@@ -178,9 +199,7 @@ class ConditionKeeper:
             self._list.check_retirement(Definition(command.name))
             number = self._retirements.start(command.device, command.name, self._shared.now_ms)
             if not command.name:
-                stored = self._shared.stored
-                stored.retired = [*stored.retired, RetiredDevice(command.device, command.at_s)][-RETIRED_KEPT:]
-                self._shared.persist()
+                self._store_retired(command.device, command.at_s)
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
 
@@ -200,6 +219,7 @@ class ConditionKeeper:
             return {"retired": self._shared.stored.retired}
         if command.action == "retire":
             return self._retire_for_operator(command)
+        former = self._generation_of(command.name)
         if command.action == "remove":
             if not self._change(command, Definition(command.name)):
                 raise RefusedError(f"there is no condition {command.name!r}", code="unknown")
@@ -214,6 +234,7 @@ class ConditionKeeper:
             ],
             "version": self._distributed,
             "in_force": self._version_in_force(),
+            "former_generation": former,
         }
 
     def _skipped(self) -> dict[str, tuple[int, str]]:
@@ -227,6 +248,7 @@ class ConditionKeeper:
                 shares[slot] = shares.get(slot, 0) + buckets
         fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
         return {field: getattr(one, field) for field in (*fields, "severity", "revision")} | {
+            "edit_pending": bool(one.first_receives) and self._version_in_force() < self._distributed,
             "skipped": skipped,
             "skipped_reason": skipped_reason,
             "connection_point": next(iter(shares), None),
@@ -299,9 +321,9 @@ class ConditionKeeper:
         load: dict[Peer, int] = {}
         serving = [peer for peer in self._connection_points() if shared.records[peer].accepts_clients]
         for one in list(self._list.by_name.values()):
-            if one.is_stopped or all(map(shared.sessions.kept_at, part_ids(one))):
+            if (one.is_stopped and not one.has_state) or all(map(shared.sessions.kept_at, part_ids(one))):
                 continue
-            if one.state == "running" or one.parts:
+            if one.has_state or one.parts:
                 self._list.reported(ConditionReport(one.name, one.generation, "lost"))
                 self._distribute()
             elif one.restarted and any(shared.records[peer].conditions_version < one.generation for peer in serving):
@@ -346,7 +368,8 @@ class ConditionKeeper:
         elif found.state == "starting":
             return False
         elif found.state == "running":
-            answer = ConditionAnswer(request.number, [found])
+            warning = restart_warning(found.name, awaited.former_generation, found.generation)
+            answer = ConditionAnswer(request.number, [found], warning=warning)
         else:
             answer = ConditionAnswer(request.number, [], "failed", f"the condition cannot run: {found.reason}")
         self._send(awaited.peer, answer)

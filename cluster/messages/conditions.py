@@ -15,6 +15,16 @@ Device = dict[str, bool | int | float | str]
 ConditionState = Literal["starting", "running", "paused", "failed"]
 
 
+def restart_warning(name: str, former: int | None, generation: int) -> str:
+    """Return the warning for a change that has discarded the state of a condition's generation `former`, or ""."""
+    if former in (None, generation):
+        return ""
+    return (
+        f"the condition {name} has restarted without its state: any active alarms have ended, and it knows a device "
+        "only from its next reading, or from the stored readings that a clause such as `warm 1d` selects"
+    )
+
+
 class Part(msgspec.Struct, frozen=True, array_like=True):
     """A durable session that runs a divided condition for some of its keys."""
 
@@ -67,6 +77,11 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_stopped(self) -> bool:
         return self.state in ("paused", "failed")
+
+    @property
+    def has_state(self) -> bool:
+        """Whether the rule runs. A paused alarm does, but publishes nothing, so that it can resume with its state."""
+        return self.state == "running" or (self.state == "paused" and bool(self.first_receives))
 
     @property
     def text(self) -> str:
@@ -128,6 +143,8 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
     """
     severity: str | None = None
     if_revision: str | None = None
+    at_s: float = 0.0
+    """The Unix time of the request."""
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
@@ -144,6 +161,7 @@ class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
     """The number of rules that had state for a retired device."""
     skipped: dict[str, tuple[int, str]] = msgspec.field(default_factory=dict)
     """The number of skipped readings and the main reason, by the name of a listed condition."""
+    warning: str = ""
 
 
 class RetiredDevice(NamedTuple):

@@ -9,7 +9,8 @@
               -> city:  the uplink, links with privacy rules to a cluster and to an MQTT broker*
                         must lack the private values
 
-The ways with a star are left out of a `quick` run. The web page includes its feed, map, alarms and history.
+The ways with a star are left out of a `quick` run. The web page includes its feed, map, alarms, history and
+the console's screens for customers.
 
 A seed chooses the roles, the privacy rules, the payload rules, what is retained, and the order. Every message has a
 tag, which must reach the city unless the rules withhold the message, so that a site which sends nothing fails too.
@@ -370,6 +371,17 @@ class World:
             self.received["bolt", "page"] += (await response.read()).replace(asked, b"")
         for name in ("status", "overview", "clients", "payloads", "find", "why", "listen"):
             assert (await self.page.post(f"/cluster/{name}", json={}, headers=login("bolt"))).status in (401, 403)
+        await self._ask_console()
+
+    async def _ask_console(self):
+        response = await self.page.post("/cluster/login", json={"user": "bolt", "password": "bolt-secret"})
+        headers = {"Authorization": f"Bearer {(await response.json())['token']}"}
+        general = "health", "devices", "device-attributes", "alarms", "alarm-history", "conditions"
+        of_device = "device", "device-chart", "device-csv", "device-retire", "alarms", "alarm-history"
+        for name, body in [(one, {}) for one in general] + [(one, {"device": NAME}) for one in of_device]:
+            response = await self.page.post(f"/cluster/{name}", json=body, headers=headers)
+            assert response.status == 200 or (body and response.status in (400, 403)), (name, await response.text())
+            self.received["bolt", "console"] += (await response.read()).replace(NAME.encode() if body else b"", b"")
 
     async def _get(self, way, url, **parameters):
         """Record a response, whatever its status, while it lasts."""

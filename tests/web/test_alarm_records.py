@@ -59,9 +59,9 @@ def result(number, what, since=None, condition="warm", **attributes):
     return Result(condition, "T1", what, number, number, since or number, number, payload=payload)
 
 
-def recorded(results, stored=()):
+def recorded(results, stored=(), capacity=100):
     """Return the stored records after a new ledger has taken these results."""
-    ledger = history.AlarmLedger(dict(stored).values())
+    ledger = history.AlarmLedger(dict(stored).values(), capacity)
     for one in results:
         ledger.add(one, 0, may_repeat=True)
     return {key: one for key, one in (dict(stored) | ledger.changes).items() if one}
@@ -84,10 +84,9 @@ def test_the_history_is_the_same_wherever_the_recorder_crashes():
             assert recorded(results[confirmed:], recorded(results[:written])) == whole
 
 
-def test_a_flapping_condition_displaces_only_its_own_past_and_records_are_small(monkeypatch):
-    monkeypatch.setattr(history, "ALARMS_MAX", 3)
+def test_a_flapping_condition_displaces_only_its_own_past_and_records_are_small():
     rare = [result(1, "entered", condition="rare", photo="x" * 60_000, temp=9), result(2, "left", condition="rare")]
-    kept = list(recorded(rare + [result(at, "entered" if at % 2 else "left") for at in range(3, 21)]).values())
+    kept = list(recorded(rare + [result(at, "entered" if at % 2 else "left") for at in range(3, 21)], (), 3).values())
     assert [one.ended_s for one in kept] == [2, 18, 20]
     assert (kept[0].first.attributes(), kept[0].is_whole) == ({"temp": 9}, False)
 
@@ -98,6 +97,7 @@ def test_a_flapping_condition_displaces_only_its_own_past_and_records_are_small(
         (OWN, "warm", WARM, {"truck": "T1"}, {"customer": "acme", "truck": "T1"}),
         (OWN, "warm", WARM, {}, {"customer": "acme"}),
         (OWN, "warm", WARM, {"customer": "bolt"}, None),
+        (OWN, "for-bolt", f'customer == "bolt" and {WARM}', {"truck": "T1"}, None),
         (OWN, "warm", WARM.replace("customer, ", ""), {"customer": "acme", "truck": "T1"}, None),
         (f"{OWN} or {PUBLIC}", "city", CITY, {"customer": "acme"}, None),
         (f"{OWN} or {PUBLIC}", "city", WARM, {"customer": "acme"}, None),
@@ -191,6 +191,43 @@ async def test_a_customer_sees_its_devices_values_and_mutes_only_its_own_alarms(
             assert (await bolt("alarms"))["mutes"] == []
             await bolt("alarm-unmute", 400, id=mute["id"])
             await acme("alarm-unmute", id=mute["id"])
+
+
+@pytest.mark.full
+async def test_the_history_leaves_space_for_acknowledgements_and_ignores_forged_results(tmp_path):
+    async with fleet_of(tmp_path, ONLY_WARM | {"valid": {"publications": 160}}) as fleet:
+        key = await console_as(fleet)
+        await fleet.boss.publish(truck("bolt-1", 9))
+        await until_recorded(fleet, 1)
+        await fleet.boss.publish({"condition": "warm", "what": "left", "since": "never", "at": "noon"})
+        await fleet.boss.publish_many(truck("acme-1", temp) for number in range(60) for temp in (10 + number, 4))
+        found = await until(key, "alarm-history", lambda found: "['temp', 69" in str(found))
+        assert (len(found["alarms"]), found["note"].partition(",")[0]) == (5, "The history keeps 5 alarms")
+        assert (await key("alarm-acknowledge", search="bolt"))["acknowledged"] == 1
+
+
+@pytest.mark.full
+async def test_a_draft_names_its_sinks_only_to_operators(tmp_path):
+    sinks = {"chat": {"filter": 'condition == "warm"', "webhook": {"url": "http://127.0.0.1:9/"}}}  # it is not started
+    async with fleet_of(tmp_path, {"sinks": sinks}) as fleet:
+        key, acme = [await console_as(fleet, user) for user in (None, "acme")]
+        for ask, name, expected in ((key, "warm", ["chat"]), (key, "cold", []), (acme, "warm", [])):
+            found = await ask("condition-check", name=name, text=WARM)
+            assert ([one["name"] for one in found["sinks"]], found["has_sink"]) == (expected, name == "warm")
+
+
+@pytest.mark.full
+async def test_only_its_user_sees_the_progress_of_a_trial(tmp_path, monkeypatch):
+    finished = asyncio.get_running_loop().create_future()
+    monkeypatch.setattr(screen.Trial, "run", lambda *_: finished)
+    async with fleet_of(tmp_path) as fleet:
+        acme, bolt = [await console_as(fleet, user) for user in ("acme", "bolt")]
+        trial = asyncio.create_task(acme("condition-trial", name="warm", text=WARM))
+        await until(acme, "condition-trial-progress", lambda found: 0 < found["share"] <= 1)
+        assert await bolt("condition-trial-progress") == {"share": 0}
+        finished.set_result({})
+        await trial
+        assert await acme("condition-trial-progress") == {"share": 0}
 
 
 @pytest.mark.full

@@ -184,7 +184,9 @@ async def test_retiring_clears_the_row_and_the_alarms_of_one_device_and_survives
         assert await console.ask("device-retire", device="a, fridge") == {"rules": 2}
         assert names(await console.ask("devices")) == ["b, fridge", "c, fridge"]
         await console.ask_until("alarms", lambda one: one["active"] == 5)
-        await broker.admin.retire({"serial": 1})
+        assert [directory.is_listed(broker.config, {"serial": one}) for one in (0, 1)] == [False, True]
+        async with connect(broker.url) as client:
+            await client.retire(serial=1)
         await broker.admin.retire({"serial": 2}, condition="serial")
     directory.folder_of(broker.config).rename(tmp_path / "lost")
     async with edge_broker(tmp_path, **sections) as broker, console_for(broker) as console:

@@ -114,12 +114,12 @@ async def test_what_is_no_reading_or_beyond_a_limit_is_left_out(tmp_path, histor
     assert "as many stations" in caplog.text
 
 
-async def test_stations_are_named_by_the_device_key_and_a_will_is_no_reading(tmp_path, history):
+async def test_a_device_key_changes_neither_names_nor_the_index_and_a_will_is_no_reading(tmp_path, history):
     will = content_attributes(Content(about=About("will")), 4096)
     write(tmp_path, [reading(1, 4, customer="a"), reading(2, -20, customer="b"), reading(3, 0, customer="a") | will])
     keyed = History(msgspec.structs.replace(history.config, device_key=("customer", "station")), ["no2"])
-    await keyed.catch_up()
-    assert {one.station: one.value for one in await keyed.latest("no2")} == {"a, Retiro": 4, "b, Retiro": -20}
+    await history.catch_up()
+    assert {one.station: one.value for one in await keyed.latest("no2")} == {"Retiro": -20}
     keyed.close()
 
 

@@ -84,7 +84,7 @@ class History:
         """Called when the index has caught up after it was filling."""
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
-        self.extractor = Extractor(self._columns, quantities, limits or Limits(), config.device_keys)
+        self.extractor = Extractor(self._columns, quantities, limits or Limits())
         self._visitor = visitor or Visitor(KnownUsers(config), config.web.user)
         self._prepared: Path | None = None
         self._reader = ThreadPoolExecutor(1, "history")
@@ -176,8 +176,8 @@ class History:
         return await self._visitor.permission()
 
     def _path(self, permission: Permission) -> Path:
-        names, key = self._columns, ", ".join(self.config.device_keys)
-        terms = [permission.receives, key, names.quantity, names.time, names.latitude, names.longitude]
+        names = self._columns
+        terms = [permission.receives, names.station, names.quantity, names.time, names.latitude, names.longitude]
         return self.config.directory / FOLDER / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
 
     # Filling -----------------------------------------------------------------------------------------------------

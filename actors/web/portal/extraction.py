@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping
 
 from actors.web.portal.series import Measurement
-from cluster.devices import READING, device_name, message_kind
+from cluster.devices import READING, message_kind
 from cluster.language.normal import Value
 from cluster.readings.limits import Limits, label_of
 from cluster.readings.reading import ReadingColumns, readings_of
@@ -17,12 +17,10 @@ STATE_CHARACTERS = 64
 class Extractor:
     """Finds the numbers and states of the map's quantities in publications."""
 
-    def __init__(
-        self, columns: ReadingColumns, quantities: Collection[str], limits: Limits, keys: Sequence[str]
-    ) -> None:
-        self._columns, self._keys = columns, keys
+    def __init__(self, columns: ReadingColumns, quantities: Collection[str], limits: Limits) -> None:
+        self._columns = columns
         self._quantities = frozenset(quantities)
-        names = (*keys, columns.quantity, columns.time, columns.latitude, columns.longitude)
+        names = (columns.station, columns.quantity, columns.time, columns.latitude, columns.longitude)
         self.states = self._quantities.difference(names, (limit.quantity for limit in limits.limits))
         """The quantities that may be booleans or text. A quantity with a limit is always a number."""
         self.groups: dict[str, dict[str, dict[str, frozenset[str]]]] = {}
@@ -35,17 +33,13 @@ class Extractor:
         self, attributes: Mapping[str, Value], accepted_s: float
     ) -> Iterator[tuple[str, str, Measurement]]:
         """Yield the station, quantity and measurement of each reading that the map offers."""
-        # A map may be public, so a topic never stands in for a missing name.
-        station = device_name(attributes, self._keys[-1:], fallback=False)
-        if station is None or message_kind(attributes) != READING:
+        if message_kind(attributes) != READING:
             return
-        if len(self._keys) > 1:
-            station = device_name(attributes, self._keys) or station
         states = {name: value for name in self.states if isinstance(value := attributes.get(name), bool | str)}
         # With a number in their place, states get their station, time and position by the rules for readings.
         numbers = {**attributes, **dict.fromkeys(states, 0)} if states else attributes
-        for _, quantity, value, time_s, *place in readings_of(numbers, self._columns, accepted_s):
-            if quantity in self._quantities:
+        for station, quantity, value, time_s, *place in readings_of(numbers, self._columns, accepted_s):
+            if station is not None and quantity in self._quantities:
                 state = states.get(quantity)
                 if isinstance(state, str) and len(state) > STATE_CHARACTERS:
                     state = f"{state[: STATE_CHARACTERS - 1]}…"

@@ -30,6 +30,10 @@ WHAT: Final = "alarm-history"
 ALARMS_MAX = 10_000
 """Maximum number of recorded alarms that have ended, and of those that have not."""
 PAYLOAD_BYTES: Final = 2048
+ALARM_BYTES: Final = 3072
+"""A generous estimate of the retained size of an alarm with its acknowledgement. The largest is about twice that."""
+AWAY_S: Final = 3 * 86_400
+"""The session's expiry. A longer one would let its queue overflow after the web server was switched off for good."""
 PAUSE_S = 1.0
 """The time between two writes, and between two checks for the cluster's first condition."""
 RETRY_S = 5.0
@@ -53,7 +57,8 @@ class RecordedAlarm(NamedTuple):
 class AlarmLedger:
     """Pairs results into records, without I/O. The caller stores and clears `changes`."""
 
-    def __init__(self, stored: Iterable[RecordedAlarm]) -> None:
+    def __init__(self, stored: Iterable[RecordedAlarm], capacity: int) -> None:
+        self._capacity = capacity
         self.changes: dict[object, RecordedAlarm | None] = {}
         self._active: dict[tuple[str, str, str], RecordedAlarm] = {}
         self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)
@@ -94,12 +99,12 @@ class AlarmLedger:
     def _keep(self, one: RecordedAlarm) -> None:
         if one.ended_s is None:
             self._active[one.first.alarm] = one
-            if len(self._active) > ALARMS_MAX:
+            if len(self._active) > self._capacity:
                 self.changes[self._active.pop(next(iter(self._active))).first[:5]] = None
             return
         self._ended[one.first.condition].append(one)
         self._ended_count += 1
-        if self._ended_count > ALARMS_MAX:
+        if self._ended_count > self._capacity:
             largest = max(self._ended.values(), key=len)  # a flapping condition must not erase the others' history
             oldest = largest.popleft().first
             self.changes[oldest[:5]] = None
@@ -116,6 +121,9 @@ class AlarmHistory:
         self._watch = watch
         self._store = store
         self._ledger: AlarmLedger | None = None
+        # Shared rules may retain a quarter of the limits. The active and the ended alarms each get a quarter of that,
+        # and an alarm takes two publications if it is acknowledged.
+        self.capacity = min(ALARMS_MAX, config.valid.publications // 32, config.valid.bytes // 16 // ALARM_BYTES)
         self.failure = ""
         """Why alarms are not being recorded, or ""."""
 
@@ -141,11 +149,12 @@ class AlarmHistory:
             await asyncio.sleep(delay_s)
 
     async def _load(self) -> AlarmLedger:
-        return AlarmLedger((await self._store.load(WHAT, RecordedAlarm)).values())
+        return AlarmLedger((await self._store.load(WHAT, RecordedAlarm)).values(), self.capacity)
 
     async def _record(self) -> None:
         """Record until the connection is lost. Results may then be repeated, which only a new ledger can detect."""
-        options = {"expires": self._config.durable.expires_s_max, "max_deliver": 1 << 20, "reconnect": "migrate"}
+        expires_s = min(AWAY_S, self._config.durable.expires_s_max)
+        options = {"expires": expires_s, "max_deliver": 1 << 20, "reconnect": "migrate"}
         async with internal_client(self._config, WHAT, durable=True, manual_ack=True, **options) as client:
             if client.held:
                 results = await client.take_up(min(client.held))
@@ -153,6 +162,8 @@ class AlarmHistory:
                 results = await client.subscribe(results_filter(), policy="drop_oldest", initial="valid", wakes=False)
             ledger = self._ledger = await self._load()
             self.failure = ""
+            if not client.resumed and ledger.alarms():
+                log.warning("the history may lack alarms, because its session ended while no web server was running")
             while notifications := await results.take(4096):
                 async for one in in_turns(notifications):
                     if (result := result_of(one)) is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from actors.web.console.alarms.rules import key_of
+from actors.web.console.alarms.rules import form_of, key_of
 from cluster.conditions.definition import UNRESTRICTED, per_attributes
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm, OneOf
@@ -45,9 +45,16 @@ class MuteRights:
             keyless = {NAME_ATTRIBUTE: condition.name, SCOPE_ATTRIBUTE: UNRESTRICTED}
             result, granted = keyless | key | {PER_ATTRIBUTE: per_text(*key)}, permission.results.form
             is_public = normal_matches(self._public, result) or normal_matches(granted, keyless)
-            if normal_matches(granted, result) and not is_public and own.keys() <= per | {"key"}:
+            is_own = normal_matches(granted, result) and not is_public and own.keys() <= per | {"key"}
+            if is_own and _may_select(condition, key):  # a mute would reveal the name of a condition about others
                 return own
         return None
+
+
+def _may_select(condition: Definition, key: Mapping[str, Any]) -> bool:
+    """Return whether a condition's filter can match a reading with these values."""
+    tests = (tuple(one for one in atoms if getattr(one, "attribute", "") in key) for atoms in form_of(condition.filter))
+    return normal_matches(tuple(tests), key)
 
 
 def _names_one_tenant(form: NormalForm) -> bool:

@@ -10,8 +10,10 @@ from cluster.conditions.definition import UNRESTRICTED, per_attributes, read_def
 from cluster.folding.expression import AllOf, AnyOf, Compared, Constant, LastValue, PresentValue, walk
 from cluster.folding.query import Query
 from cluster.folding.query_parser import parse_query
-from cluster.language.evaluate import evaluate
+from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import NormalForm
+from cluster.language.normalise import normal_form
 from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
@@ -25,6 +27,11 @@ VALUE_CHARACTERS: Final = 100
 @lru_cache(maxsize=1024)
 def parsed(name: str, text: str, of: tuple[str, ...]) -> Definition:
     return read_definition(name, text, of, WIDEST_LIMITS)
+
+
+@lru_cache(maxsize=1024)
+def form_of(filter: str) -> NormalForm:
+    return normal_form(tree_of_text(filter, WIDEST_LIMITS), WIDEST_LIMITS)
 
 
 def key_of(result: Mapping[str, Any]) -> dict[str, Any]:
@@ -53,7 +60,7 @@ def values_of(attributes: Mapping[str, Any], one: Definition | None, omitted: Co
 
 def thresholds_of(one: Definition, latest: Mapping[str, Any]) -> Iterator[Document]:
     """Yield the rule's comparisons of an attribute with a number, if its filter selects a device with these values."""
-    if one.of or not evaluate(tree_of_text(one.filter, WIDEST_LIMITS), latest):
+    if one.of or not normal_matches(form_of(one.filter), latest):
         return
     when = _query(one.rule).when
     for node in when.operands if isinstance(when, AllOf | AnyOf) else (when,):

@@ -255,8 +255,8 @@ class AlarmsScreen:
         note = ""
         if self._history.failure:
             note = "The newest alarms are missing, because they cannot be recorded. The broker's log has the reason."
-        elif len(ended) >= history.ALARMS_MAX and permission.unrestricted_receive:
-            note = f"The history keeps {history.ALARMS_MAX:,} alarms, so the busiest conditions lack their oldest."
+        elif len(ended) >= (capacity := self._history.capacity) and permission.unrestricted_receive:
+            note = f"The history keeps {capacity:,} alarms, so the busiest conditions lack their oldest."
         return {"alarms": rows[: self._shown], "more": len(rows) > self._shown, "note": note}
 
     async def _rows(
@@ -400,11 +400,12 @@ class AlarmsScreen:
         text = yaml.safe_dump({"conditions": {one.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf)
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
             hints = await asyncio.to_thread(subscription_hints, draft.text)
-        rows = (await self._watch.status()).get("sinks", {})
-        sinks = []
-        for name, is_certain in sinks_of(
-            one, {name: row["filter"] for name, row in rows.items() if "filter" in row}
-        ).items():
+        try:
+            rows = (await self._watch.status()).get("sinks", {})
+        except KittiwakeError:  # a draft can be checked while the cluster is down
+            return {"hints": hints, "yaml": text, "sinks": [], "has_sink": None}
+        sinks, filters = [], {name: row["filter"] for name, row in rows.items() if "filter" in row}
+        for name, is_certain in sinks_of(one, filters).items():
             row = rows[name]
             # A sink with another user's login gets only what that user may receive, and may be another tenant's.
             is_ours = owner_of(row["client_id"]) in (INTERNAL_USER, caller.permission.user)
@@ -436,13 +437,14 @@ class AlarmsScreen:
         options: Document = {"replace": draft.replace, "severity": draft.severity, "if_revision": draft.revision}
         try:
             async with self._changing(), self._definer(caller) as definer:
-                await definer.define(draft.name, draft.text, of=draft.of, **options)
+                saved = await definer.define(draft.name, draft.text, of=draft.of, **options)
         except RefusedError as error:
             for one in (await self._conditions(caller, draft))["conditions"] if error.code == "changed" else ():
                 if one["name"] == draft.name:
                     return {"changed": one}
             raise
-        return {}
+        warning = saved.get("warning") if isinstance(saved, dict) else saved.warning
+        return {"warning": warning} if warning else {}
 
     async def _remove(self, caller: Caller, asked: _Named) -> Document:
         async with self._changing(), self._definer(caller) as definer:

@@ -13,7 +13,7 @@ import logging
 import math
 import sqlite3
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from pathlib import Path
 from typing import Final, TypeVar
@@ -21,6 +21,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from actors.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
+from actors.web.console.devices.lookup import Groupings
 from actors.web.history import follower
 from actors.web.history.index import OutputPosition
 from actors.web.output import open_output
@@ -28,9 +29,11 @@ from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.devices import READING, device_name
 from cluster.errors import KittiwakeError
+from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.presets import LOCATION_OR_WILL
-from cluster.users.permission import Permission
+from cluster.readings.limits import label_of
+from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 T = TypeVar("T")
 log = logging.getLogger("kittiwake.web")
@@ -50,6 +53,15 @@ def folder_of(config: Config) -> Path:
 
 def _path_of(config: Config, *terms: object) -> Path:
     return folder_of(config) / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
+
+
+def is_listed(config: Config, device: Mapping[str, Value]) -> bool:
+    """Return whether the operators' index, if it is on this machine, has a device with these attribute values."""
+    with contextlib.suppress(sqlite3.Error, OSError):
+        if (path := _path_of(config, FORMAT, EVERYTHING_ALLOWED.receives, config.device_keys)).exists():
+            with transaction(path) as index:
+                return tuple(map(label_of, device.values())) in index.by_values(tuple(device))
+    return False
 
 
 def kept_since_s(config: Config) -> float:
@@ -75,6 +87,7 @@ class Directory:
         self.version = 0
         """Grows when rows have been added, so that a cached answer can be kept until then."""
         self.used_s = time.monotonic()
+        self.groupings: Groupings = {}
         self._config, self._writer = config, writer
         self._path = _path_of(config, FORMAT, permission.receives, config.device_keys)
         self._former_path = _path_of(config, 1, permission.receives, config.web.readings.station)

@@ -12,6 +12,7 @@ import re
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
@@ -143,12 +144,12 @@ class Device(msgspec.Struct, array_like=True):
 
     def _take_reading(self, one: Sighting) -> None:
         self.beats = sorted({*self.beats, *one.beats})[-BEATS:]
-        names = [name for name in one.attributes if name not in INTERNAL and not name.startswith(HIDDEN)]
+        names, values, seen_s = _shown_names(tuple(one.attributes)), self.values, one.seen_s
         for name in names:
-            if name not in self.values or self.values[name][1] <= one.seen_s:
+            if seen_s >= self.seen_s or name not in values or values[name][1] <= seen_s:
                 value = one.attributes[name]
-                is_long = isinstance(value, str) and len(value) > NAME_CHARACTERS
-                self.values[name] = f"{value:.{NAME_CHARACTERS}}…" if is_long else value, one.seen_s
+                is_long = type(value) is str and len(value) > NAME_CHARACTERS
+                values[name] = f"{value:.{NAME_CHARACTERS}}…" if is_long else value, seen_s
         if len(self.values) > VALUES_MAX:
             self.values = dict(sorted(self.values.items(), key=lambda entry: -entry[1][1])[:VALUES_MAX])
             self.has_more_values = True
@@ -186,6 +187,11 @@ def _row_of(one: Device, is_new: bool) -> tuple[object, ...]:
     # With each number's length before it, truck-3 sorts before truck-29. An update keeps the stored place.
     place = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", one.name) if is_new else ""
     return one.name, one.seen_s, one.due_s, words, place, _encode(one)
+
+
+@lru_cache(maxsize=64)  # a fleet has few kinds of reading
+def _shown_names(names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(name for name in names if name not in INTERNAL and not name.startswith(HIDDEN))
 
 
 def _topic_of(one: Sighting) -> str:

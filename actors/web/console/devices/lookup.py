@@ -2,22 +2,36 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cache
+from typing import Final
 
-from actors.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex
+from actors.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex, Labels
 from cluster.devices import FALLBACKS, device_name
 from cluster.language.normal import Value
 from cluster.messages.conditions import Device as Identity
 from cluster.readings.limits import label_of
 
+REUSED_TIMES: Final = 50
+"""A pass over the index is reused for this many times its duration, which bounds the cost of a large fleet."""
+
+Groupings = dict[tuple[str, ...], tuple[float, dict[Labels, list[str]]]]
+"""The results of `DeviceIndex.by_values`, each with the monotonic time at which it expires."""
+
 
 class DeviceLookup:
     """Queries on an open index, whose devices are named by the attributes `keys`."""
 
-    def __init__(self, index: DeviceIndex, keys: Sequence[str]) -> None:
-        self._keys = keys
-        self._by_values = cache(index.by_values)
+    def __init__(self, index: DeviceIndex, keys: Sequence[str], groupings: Groupings) -> None:
+        self._index, self._keys, self._groupings = index, keys, groupings
+        for expired in [names for names, (until_s, _) in groupings.items() if until_s < time.monotonic()]:
+            del groupings[expired]
+
+    def _by_values(self, names: tuple[str, ...]) -> dict[Labels, list[str]]:
+        if names not in self._groupings:
+            began_s, found = time.thread_time(), self._index.by_values(names)
+            self._groupings[names] = time.monotonic() + REUSED_TIMES * (time.thread_time() - began_s), found
+        return self._groupings[names][1]
 
     def name_of(self, key: Mapping[str, Value]) -> str | None:
         """Return the name of the only device that can have these attribute values."""

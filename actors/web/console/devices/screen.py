@@ -48,8 +48,6 @@ CHARTS_MAX = 40
 VALUES_LISTED: Final = 4
 LINES_AT_FIRST: Final = 2
 LINES_MAX: Final = 6
-NAMES_KEPT_S: Final = 10.0
-"""How long the devices of a list of alarms are cached. Finding them may take a pass over the index."""
 SAMPLED_DEVICES: Final = 1_000
 LISTEN_S = 25.0
 LISTENERS_MAX: Final = 32
@@ -207,8 +205,9 @@ class DevicesScreen:
         """Return the name and last values of the device behind each rule key, or None if the caller sees none."""
         since_s = time.time() - _past_s(caller)
 
-        def find(index: DeviceIndex) -> list[str | None]:
-            return list(map(DeviceLookup(index, self._config.device_keys).name_of, keys))
+        def find(index: DeviceIndex) -> list[Device | None]:
+            lookup = DeviceLookup(index, self._config.device_keys, directory.groupings)
+            return [index.device(lookup.name_of(key) or "") for key in keys]
 
         def describe(one: Device | None) -> tuple[str, dict[str, Value]] | None:
             if one is None or one.seen_s <= since_s:
@@ -216,22 +215,21 @@ class DevicesScreen:
             return one.name, {name: value for name, (value, at_s) in one.values.items() if at_s > since_s}
 
         with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
-            if keys and self._config.output.path is not None:
+            if any(keys) and self._config.output.path is not None:
                 directory = await self._directory(caller, waits=False)
-                asked = directory, directory.version, repr(keys)
-                names = await self._watch.answers.get(asked, lambda: directory.read(find), NAMES_KEPT_S)
-                return await directory.read(lambda index: [describe(index.device(name or "")) for name in names])
+                return list(map(describe, await directory.read(find)))
         return [None] * len(keys)
 
     async def identity(self, caller: Caller, name: str) -> Identity | None:
         """Return the attribute values that select only this one of the caller's devices, if there are any."""
 
-        def query(index: DeviceIndex, search: Search) -> Document:
-            return {"key": DeviceLookup(index, self._config.device_keys).identity(_visible(index, name, search.since))}
+        def find(index: DeviceIndex) -> Identity | None:
+            device = _visible(index, name, time.time() - _past_s(caller))
+            return DeviceLookup(index, self._config.device_keys, directory.groupings).identity(device)
 
         with contextlib.suppress(Forbidden, RejectedError):
-            key: Identity | None = (await self._shared(caller, ("identity", name), query))["key"]
-            return key
+            directory = await self._directory(caller)
+            return await directory.read(find)
         return None
 
     async def _attributes(self, caller: Caller, _: Body) -> Document:
@@ -252,7 +250,7 @@ class DevicesScreen:
         rules = {one["name"]: read_subscription(one["text"], WIDEST_LIMITS)[1] for one in await admin.conditions()}
 
         def find(index: DeviceIndex) -> dict[str, Identity | None]:
-            device, lookup = _visible(index, asked.device, 0), DeviceLookup(index, self._config.device_keys)
+            device, lookup = _visible(index, asked.device, 0), DeviceLookup(index, self._config.device_keys, {})
             if (identity := lookup.identity(device)) is None:
                 raise RejectedError("no attribute tells this device from the others; use `kittiwake condition retire`")
             pers = {

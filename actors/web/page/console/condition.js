@@ -34,6 +34,7 @@ let draft = null;
 const attributes = new Query("device-attributes");
 let timer = 0;
 let outcome = "";
+let warning = "";
 
 const openAddress = () => `${screenName()}/${chosen("new")}/${chosen("condition")}`;
 
@@ -61,7 +62,8 @@ export function close() {
 
 export const dropOutcome = () => void (outcome = "");
 
-export const outcomeView = () => (outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing);
+export const outcomeView = () =>
+  outcome ? html`<p class="answer ${warning ? "warn" : "good"}" role="status">${outcome}${warning}</p>` : nothing;
 
 /** @param {Draft} own */
 function request({ form, stored }) {
@@ -96,6 +98,7 @@ async function submit(change, body, done) {
   const address = openAddress();
   if (!(await change.send(body)) || change.data.changed) return session.redraw();
   outcome = `The condition ${body.name} is ${done}.`;
+  warning = change.data.warning ? ` However, ${change.data.warning}.` : "";
   if (address === openAddress()) location.hash = link("alarms", { show: "conditions" }); // else the user has moved on meanwhile
 }
 
@@ -160,9 +163,10 @@ function formView(own) {
   </form>`;
 }
 
-/** Show which sinks will get the alarm. Only operators learn their names. @param {{sinks: any[], has_sink: boolean}} check */
+/** Show which sinks will get the alarm. Only operators learn their names. @param {{sinks: any[], has_sink: boolean | null}} check */
 function recipientsView({ sinks, has_sink }) {
   const remedy = session.about.operator ? "Add a sink for it to the configuration file." : "The broker's operator can add one.";
+  if (has_sink === null) return nothing; // the cluster does not answer
   if (!has_sink) return html`<p class="answer warn">No sink will get this alarm. ${remedy}</p>`;
   if (!sinks.length) return html`<p class="muted">A sink forwards the alarms of this condition.</p>`;
   return html`<dl><dt>Sent to</dt>${sinks.map(({ name, kind, state, certain }) => html`<dd>
