@@ -211,6 +211,10 @@ async def test_a_draft_names_its_sinks_only_to_operators(tmp_path):
     sinks = {"chat": {"filter": 'condition == "warm"', "webhook": {"url": "http://127.0.0.1:9/"}}}  # it is not started
     async with fleet_of(tmp_path, {"sinks": sinks}) as fleet:
         key, acme = [await console_as(fleet, user) for user in (None, "acme")]
+        assert (await key("condition-check", name="warm", text=WARM))["has_sink"] is None
+        row = {"state": "running", "kind": "webhook", "client_id": "kittiwake/chat", "filter": sinks["chat"]["filter"]}
+        await fleet.broker.admin.sinks({"revision": "", "sinks": {"chat": row}})
+        await until(key, "condition-check", lambda found: found["has_sink"], name="warm", text=WARM)
         for ask, name, expected in ((key, "warm", ["chat"]), (key, "cold", []), (acme, "warm", [])):
             found = await ask("condition-check", name=name, text=WARM)
             assert ([one["name"] for one in found["sinks"]], found["has_sink"]) == (expected, name == "warm")

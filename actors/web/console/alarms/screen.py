@@ -401,9 +401,10 @@ class AlarmsScreen:
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
             hints = await asyncio.to_thread(subscription_hints, draft.text)
         try:
-            rows = (await self._watch.status()).get("sinks", {})
+            status = await self._watch.status()
         except KittiwakeError:  # a draft can be checked while the cluster is down
             return {"hints": hints, "yaml": text, "sinks": [], "has_sink": None}
+        rows = {name: row for name, row in status.get("sinks", {}).items() if row["state"] != "disabled"}
         sinks, filters = [], {name: row["filter"] for name, row in rows.items() if "filter" in row}
         for name, is_certain in sinks_of(one, filters).items():
             row = rows[name]
@@ -413,7 +414,9 @@ class AlarmsScreen:
                 sinks.append(
                     {"name": name, "kind": row["kind"], "state": row["state"], "certain": is_certain and is_ours}
                 )
-        return {"hints": hints, "yaml": text, "sinks": sinks if caller.is_operator else [], "has_sink": bool(sinks)}
+        is_unknown = not sinks and len(filters) < len(rows)
+        has_sink = None if is_unknown else bool(sinks)  # a sink reports its filter once it has started
+        return {"hints": hints, "yaml": text, "sinks": sinks if caller.is_operator else [], "has_sink": has_sink}
 
     async def _try(self, caller: Caller, draft: _Tried) -> Document:
         permission = caller.permission
