@@ -41,6 +41,7 @@ from cluster.config import Config, TlsFiles
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT
 from cluster.coordinator.records import State
+from cluster.coordinator.watcher import STALL_MS
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory
 from cluster.messages import (
@@ -51,12 +52,17 @@ from cluster.messages import (
     Connect,
     Drained,
     Event,
+    FindHome,
     Instruction,
     Join,
     JournalRestored,
     Member,
     OutputMarks,
     Peer,
+    Received,
+    SessionClosed,
+    SessionOpened,
+    TakeoverBarrier,
     Tick,
     WritesWait,
 )
@@ -73,17 +79,24 @@ if TYPE_CHECKING:
 SLOTS = 2047
 
 
+UNTIMED = frozenset({Drained, SessionOpened, SessionClosed, FindHome, TakeoverBarrier})
+"""Frequent input that needs no exact time. A Tick costs more than any of these."""
+
+
 class Clocked:
     """Gives the coordinator the current time before each event, so that it measures durations to the millisecond.
 
     The clock is frozen while a write waits. The coordinator's instructions are held back then, and it would
     otherwise replace healthy slices for not replying. The clock resumes where it stopped, so no timeout expires then.
+
+    The clock also waits while a flood of input delays the timer, because the heartbeats on other lanes are unread then.
+    The timer's next Tick shows that time as a stall.
     """
 
     def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
         self._machine = machine
         self._measures = measures
-        self._now_ms = 0
+        self._now_ms = self._timer_ms = 0
         self._measured_ms, self._useful_ns = time.monotonic_ns() // 1_000_000, 0
         self._frozen_at_ms = 0
         self._behind_ms = 0  # the total time for which the clock was frozen
@@ -105,11 +118,12 @@ class Clocked:
             self._machine.process = {**(self._machine.process or {}), **event.gauges()}
         if isinstance(event, Tick):
             tick = event._replace(now_ms=event.now_ms - self._behind_ms)
+            self._timer_ms = tick.now_ms
             return [] if self.waiting.cause else self._machine.handle(tick)
-        if self.waiting.cause or isinstance(event, Drained):
+        if self.waiting.cause or type(event.message if isinstance(event, Received) else event) in UNTIMED:
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000 - self._behind_ms
-        if now_ms == self._now_ms:
+        if now_ms == self._now_ms or 0 < self._timer_ms < now_ms - STALL_MS:
             return self._machine.handle(event)
         self._now_ms = now_ms
         return [*self._machine.handle(Tick(now_ms)), *self._machine.handle(event)]

@@ -28,6 +28,7 @@ Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall doe
 """
 LATE_MS = 600
 """The silence from which a slice's wait for a core is measured. An idle slice sends a heartbeat every 520 ms."""
+MEASURE_EVERY_MS = 50
 
 
 class SliceWatcher:
@@ -53,7 +54,7 @@ class SliceWatcher:
         self.core_wait_ms: Callable[[Join], int] = lambda _: 0
         """Returns the total time that a slice's process has waited for a core, or 0 if that is unknown."""
         self._core_waits_ms: dict[Join, int] = {}
-        """That time at the last tick, for each slice that was late then."""
+        """That time at the last measurement, for each slice that was late then."""
 
     def tick(self, now_ms: int) -> None:
         """Advance the clock, and handle expired timeouts."""
@@ -70,8 +71,9 @@ class SliceWatcher:
             for record in shared.records.values():
                 record.heard_ms = min(record.heard_ms + stalled_ms, now_ms)
         shared.machines.tick(now_ms, stalled_ms if stalled_ms > STALL_MS or not shared.now_ms else 0)
-        shared.now_ms = now_ms
-        self._discount_core_waits()
+        former_ms, shared.now_ms = shared.now_ms, now_ms
+        if now_ms // MEASURE_EVERY_MS != former_ms // MEASURE_EVERY_MS:
+            self._discount_core_waits()
         if shared.transition is not None:
             shared.transition.now_ms = now_ms
         if shared.state is State.RESUMING:

@@ -8,8 +8,9 @@ import pytest
 from actors.listener.client_socket import ClientSocket
 from actors.runtime.handover import Handover
 from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
+from actors.runtime.start import Clocked
 from actors.runtime.transport import Identity
-from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Drained, Tick
+from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Drained, Heartbeat, Peer, Received, Tick
 
 
 @pytest.mark.parametrize(
@@ -60,3 +61,15 @@ def test_a_stall_is_reported_once_and_before_the_input_that_waited(monkeypatch):
     asyncio.run(scenario())
     assert [type(one) for one in events[:2]] == [Tick, ClientBytes]
     assert [one.stalled_ms for one in events if type(one) is Tick] == [3000, 0]
+
+
+def test_a_flood_on_one_lane_does_not_advance_the_coordinators_timeouts(monkeypatch):
+    clock, events = SimpleNamespace(now_ms=1000), []
+    monkeypatch.setattr("actors.runtime.start.time", SimpleNamespace(monotonic_ns=lambda: clock.now_ms * 1_000_000))
+    clocked = Clocked(SimpleNamespace(handle=lambda event: events.append(event) or []))
+    clocked.handle(Tick(1000))
+    for _ in range(30):
+        clock.now_ms += 100
+        clocked.handle(Received(Peer(MATCHER, 0), Heartbeat({})))
+    clocked.handle(Tick(4000))
+    assert [one.now_ms for one in events if type(one) is Tick] == [1000, 1100, 1200, 4000]
