@@ -69,15 +69,15 @@ class AlertmanagerDestination(WebhookDestination):
         return 1
 
     async def resend(self, source: AlarmSource, muting: MutingDestination) -> None:
-        """Post all active alarms, and resolve those whose end has not arrived. Raises KittiwakeError."""
+        """Post all active alarms, and resolve those that are muted or whose end was missed. Raises KittiwakeError."""
         # A result is delivered before it is retained, so the search can miss a recent start or end.
         recent, self._written = self._written, set()
         self._severities = {one["name"]: one["severity"] for one in await (await source.admin()).conditions()}
-        active = await muting.unmuted(self._firing)
+        active = await source.active()
         for name in self._unlisted.keys() - self._written:
             if name in active or (source.misses_ends and name not in recent):
                 del self._unlisted[name]
-        active |= self._unlisted
+        active = await muting.unmuted(active | self._unlisted, self._firing)
         names = [*(self._firing.keys() | (active.keys() - recent))]
         for at in range(0, len(names), ALERTS_PER_REQUEST):
             async with self._posting:

@@ -122,6 +122,8 @@ def message_text(
         text = render(template, sink, notification, escape, zone)
         return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
     subject = ", ".join(str(one) for one in (values.get(NAME_ATTRIBUTE, sink), values.get("key")) if one is not None)
+    if note and notification.what == "retired":  # an edit has ended a silence, and the device may still be watched
+        return _truncated(escape(f"{subject}: the alarm has ended ({note})"))
     reason = note or (values.get("reason") if notification.what in ("ended", "full") else None)
     return _truncated(escape(f"{subject}: {NOTICES[notification.what]}" + (f" ({reason})" if reason else "")))
 

@@ -121,14 +121,13 @@ class MutingDestination(Destination):
         now_s = time.time()
         return [] if self._ignores_mutes else [one for one in self._state.mutes if one.until_s > now_s]
 
-    async def unmuted(self, sent: Container[str]) -> dict[str, Notification]:
-        """Return the active alarms, except the unsent ones that are held or will be when the queue delivers them."""
-        active = await self._source.active()
+    async def unmuted(self, starts: dict[str, Notification], sent: Container[str]) -> dict[str, Notification]:
+        """Return the alarms that no mute covers, except the unsent ones that are still held."""
         await self._refresh()
         return {
             name: one
-            async for name, one in in_turns(active.items())
-            if name in sent or not (name in self.held or self._is_muted(one))
+            async for name, one in in_turns(starts.items())
+            if (name in sent or name not in self.held) and not self._mutes_of(one)
         }
 
     def take_back(self, notification: Notification) -> None:

@@ -364,6 +364,9 @@ def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_pa
                 await report(broker, 1, "c")
             async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a") as sink:
                 await until_firing(port, "ad")
+                later = await mute(broker, "", {"truck": "a"})
+                await until_firing(port, "d")
+                await broker.admin.unmute(later)
                 await broker.admin.unmute(muted)
                 await until_firing(port, "adm")
                 await broker.admin.retire({"truck": "d"})
