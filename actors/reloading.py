@@ -40,6 +40,7 @@ from cluster.config.changes import (
 )
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import stamp_of
+from cluster.messages.conditions import restart_warning
 
 MARKER_FILE = "reloaded"
 """A file in the data directory that each reload rewrites, so that the launcher need not poll the coordinator."""
@@ -203,6 +204,7 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
         logging.getLogger("kittiwake").warning("%s", warning)
     admin = admin_of(await asyncio.to_thread(run_file_of, cluster), config=cluster)
     values = values_by_key(msgspec.to_builtins(plan.config)) | {POLICY: plan.policy}
+    edited = await _generations(admin, plan)
     # The sinks have their own file, which keeps their secrets out of the coordinator's state.
     state = await admin.configuration({key: values.get(key) for key in plan.live if not key.startswith("sinks.")})
     if not cluster.is_detached:
@@ -218,7 +220,19 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
     ):
         await asyncio.sleep(POLL_S)
     problems += [f"not yet in effect after {APPLY_S:g} s: {listed(waiting)}"] if waiting else []
+    for name, generation in (await _generations(admin, plan)).items():
+        if warning := restart_warning(name, edited.get(name), generation):
+            logging.getLogger("kittiwake").warning("%s", warning)
     return Outcome(plan.live, plan.restart, problems)
+
+
+async def _generations(admin: Admin, plan: Plan) -> dict[str, int]:
+    """Return the generations of the conditions that a plan changes, by name."""
+    try:
+        conditions = await admin.conditions()
+    except KittiwakeError:  # the reload reports a coordinator that does not answer
+        return {}
+    return {one["name"]: one["generation"] for one in conditions if f"conditions.{one['name']}" in plan.live}
 
 
 async def _waiting_for(admin: Admin, cluster: Config, version: int) -> list[str]:
@@ -228,7 +242,9 @@ async def _waiting_for(admin: Admin, cluster: Config, version: int) -> list[str]
         conditions = await admin.conditions()
     except KittiwakeError:  # its successor has the stored changes
         return ["the coordinator"]
-    waiting += [f"condition {one['name']}" for one in conditions if one["state"] == "starting"]
+    waiting += [
+        f"condition {one['name']}" for one in conditions if one["state"] == "starting" or one.get("edit_pending")
+    ]
     if not cluster.is_detached and (file := read_run_file(cluster).file) is not None and file.version < version:
         waiting.append("the web server")
     return waiting

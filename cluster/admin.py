@@ -18,7 +18,7 @@ import msgspec
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
-from cluster.messages.conditions import RetiredDevice
+from cluster.messages.conditions import RetiredDevice, restart_warning
 from cluster.messages.documents import (
     ClientList,
     ClusterStatus,
@@ -476,7 +476,8 @@ class Admin:
     ) -> Document:
         """Define a condition with access to all readings, and return it once it is running.
 
-        `text` is a filter followed by `then` and a rule. The other arguments are as in `Client.define`.
+        `text` is a filter followed by `then` and a rule. The other arguments are as in `Client.define`. If an edit has
+        discarded the rule's state, the result has the key `warning`.
         """
         action, sources = "replace" if replace else "define", [of] if isinstance(of, str) else list(of)
         given = {"name": name, "text": text, "of": sources, "severity": severity, "if_revision": if_revision}
@@ -509,10 +510,12 @@ class Admin:
     async def _change_condition(self, arguments: Document) -> Document | None:
         """Request a change to a condition, wait until it has taken effect, and return the condition if it exists."""
         answer = await self._request("conditions", arguments)
-        version = answer["version"]
+        version, former = answer["version"], answer.get("former_generation")
         while True:
             found = next((one for one in answer["conditions"] if one["name"] == arguments["name"]), None)
             if answer["in_force"] >= version and (found is None or found["state"] != "starting"):
+                if found and (warning := restart_warning(found["name"], former, found["generation"])):
+                    found["warning"] = warning
                 return found
             await asyncio.sleep(POLL_S)
             answer = await self._request("conditions", {})

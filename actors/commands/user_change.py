@@ -163,8 +163,8 @@ def _show(secret: str | None) -> None:
 
 async def _in_force(admin: Admin, state: dict[str, Any]) -> None:
     """Wait until all connection points have applied this version of the users. Raises CommandFailure on timeout."""
-    for name, outcome in state.get("stopped_conditions", {}).items():
-        click.echo(f"warning: the condition {name} is {outcome} with its user, and raises no more alarms", err=True)
+    for warning in state.get("condition_warnings", ()):
+        click.echo(f"warning: {warning}", err=True)
     version: int = state["version"]
     deadline = time.monotonic() + IN_FORCE_S
     trouble = ""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from cluster.client.channel import Channel
 from cluster.client.filters import filter_text
+from cluster.client.notices import LOG
 from cluster.errors import RefusedError
 from cluster.wire.frames import Define, DefinedCondition
 
@@ -44,7 +45,8 @@ class DefiningClient:
             name: The condition's name.
             filter: Selects the input, as in `subscribe`.
             of: The names of conditions whose results are the input, instead of readings.
-            replace: Whether to replace a different condition with this name. An edited alarm keeps its state.
+            replace: Whether to replace a different condition with this name. Most edits of an alarm keep its state.
+                If the state is discarded, the result has a `warning`, which is also logged.
             severity: "info", "warning", "critical", or "" for none. By default, an existing severity stays.
             if_revision: Refuse the change, with the code "changed", unless the condition still has this `revision`.
             **rule: The rule keywords, as in `subscribe`.
@@ -67,7 +69,10 @@ class DefiningClient:
             severity=severity,
             if_revision=if_revision,
         )
-        return (await self._ask_conditions(frame))[0]
+        (defined,) = await self._ask_conditions(frame)
+        if defined.warning:
+            LOG.warning("%s", defined.warning)
+        return defined
 
     async def undefine(self, name: str) -> None:
         """Remove a condition (a named rule) with its state and retained results. An unknown name is not an error.

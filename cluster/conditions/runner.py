@@ -28,6 +28,8 @@ from cluster.wire.columns import UINT32, UINT64
 
 OF_READINGS, OF_RESULTS = 0, 1
 """The subscription id that a named rule uses: 0 if its input is readings, 1 if it is other rules' results."""
+PAUSED: Final = "none"
+"""The permission of the results that a paused alarm computes. They are not published."""
 TIME_BITS: Final = 36
 FRAME_RESULTS: Final = 64
 FRAME_BYTES: Final = 32 << 10
@@ -92,6 +94,8 @@ class ConditionRunner:
         self._in_flight_bytes = self._window = self._window_bytes = 0
         self._following: int | None = None
         """The sequence number required of the next publication on this connection; None before the first."""
+        self._paused_position = 0
+        """The queue position of the newest result, if it is from a pause and has yet to be consumed; otherwise 0."""
 
     @property
     def oldest(self) -> int | None:
@@ -105,8 +109,7 @@ class ConditionRunner:
         if definition is not self.definition:
             self.definition, self._writers = definition, {}
 
-    def _writer_of(self, number: int) -> ResultWriter:
-        receives = self.definition.receives if self._receives_at is None else self._receives_at(number)
+    def _writer_of(self, receives: str) -> ResultWriter:
         if receives not in self._writers:
             definition = msgspec.structs.replace(self.definition, receives=receives)
             self._writers[receives] = ResultWriter(definition, self._limits)
@@ -156,9 +159,16 @@ class ConditionRunner:
                 return
             if not facts.number:
                 continue  # "ended" is repeated on every connection, and the original result is still queued
-            publication = self._writer_of(facts.number).write(facts, payload, frame.runs[run][2], now_us)
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
-            self._waiting.append(QueuedResult(facts.number, position, publication, failure))
+            receives = self.definition.receives if self._receives_at is None else self._receives_at(facts.number)
+            if receives != PAUSED:
+                publication = self._writer_of(receives).write(facts, payload, frame.runs[run][2], now_us)
+                self._waiting.append(QueuedResult(facts.number, position, publication, failure))
+                self._paused_position = 0
+            elif failure is None:
+                self._paused_position = position
+            else:
+                self.report = ConditionReport(self.definition.name, self.definition.generation, "lost")
 
     def publish(self) -> list[frames.ClientFrame]:
         """Return Publish frames for as many waiting results as the flow-control window allows."""
@@ -177,9 +187,12 @@ class ConditionRunner:
                 )
             )
         if self._waiting and not self._in_flight and self._following not in (None, self._waiting[0].number):
-            # The queue's quota dropped some results. Reconnect, because only a new connection may skip sequence
-            # numbers.
+            # The queue's quota or a pause dropped some results. Reconnect, because only a new connection may skip
+            # sequence numbers.
             out.append(frames.Goodbye())
+        if self._paused_position and self.oldest is None:
+            out.append(frames.Consumed(self._paused_position))
+            self._paused_position = 0
         return out
 
     def _next_batch(self) -> list[QueuedResult]:

@@ -128,7 +128,9 @@ class ConditionKeeper:
 
     def _restart_warnings(self, before: dict[str, Definition]) -> list[str]:
         kept = (one for one in self._list.by_name.values() if one.name in before and not one.is_stopped)
-        return [text for one in kept if (text := restart_warning(one.name, before[one.name].generation, one.generation))]
+        return [
+            text for one in kept if (text := restart_warning(one.name, before[one.name].generation, one.generation))
+        ]
 
     def _generation_of(self, name: str) -> int | None:
         return self._list.by_name[name].generation if name in self._list.by_name else None

@@ -55,7 +55,7 @@ class DefinitionList:
             wanted = _with_owner(wanted, former)
         if former is not None and _is_same(former, wanted) and former.severity == severity:
             if former.is_stopped:
-                self._begin(former if former.kind == "configured" else wanted)
+                self._edit(former if former.kind == "configured" else wanted)
             return
         if former is None:
             self._check_limit(permission)
@@ -161,9 +161,17 @@ class DefinitionList:
                 self._stored.definers[one.user] = identity
             if permission is None or not permission.may_define(one.name) or permission.receives == "none":
                 if one.state != "paused":
-                    self._begin(one, "paused", f"user {one.user!r} is disabled, or its role does not allow this")
+                    self._pause(one)
             elif one.state == "paused" or one.receives != permission.receives:
                 self._edit(replace(one, receives=permission.receives))
+
+    def _pause(self, one: Definition) -> None:
+        reason = f"user {one.user!r} is disabled, or its role does not allow this"
+        query = parse_query(one.rule, WIDEST_LIMITS)
+        if one.has_state and can_carry(query, query):
+            self._put(replace(one, state="paused", reason=reason, first_receives=one.first_receives or one.receives))
+        else:
+            self._begin(one, "paused", reason)
 
     def reported(self, report: ConditionReport) -> None:
         """Update a condition's state from a connection point's report."""
@@ -173,6 +181,8 @@ class DefinitionList:
         is_needed = one.kind != "defined" or any(one.name in other.of for other in self.by_name.values())
         if report.outcome == "failed" and report.reason == EXPIRED["reason"] and not is_needed:
             self.discard(one.name)
+        elif report.outcome != "running" and one.state == "paused":
+            self._begin(one, "paused", one.reason)
         elif report.outcome == "failed":
             self._begin(one, "failed", report.reason)
         elif report.outcome == "lost":
@@ -196,10 +206,13 @@ class DefinitionList:
     def _edit(self, wanted: Definition) -> None:
         """Store a definition. A running condition keeps its generation, and so its state, if that state still fits."""
         former = self.by_name.get(wanted.name)
-        if former is None or former.state != "running" or not _keeps_state(former, wanted):
+        if former is None or not former.has_state or not _keeps_state(former, wanted):
             self._begin(wanted)
             return
-        kept = {name: getattr(former, name) for name in ("generation", "restarted", "state", "parts")}
+        kept = {name: getattr(former, name) for name in ("generation", "restarted", "parts")} | {
+            "state": "running",
+            "reason": "",
+        }
         self._put(replace(wanted, first_receives=former.first_receives or former.receives, **kept))
 
     def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
@@ -208,7 +221,7 @@ class DefinitionList:
         The new `generation` discards the previous version's state and results.
         """
         former = self.by_name.get(definition.name)
-        restarted = former is not None and (former.restarted or former.state == "running")
+        restarted = former is not None and (former.restarted or former.has_state)
         generation = self._stored.conditions_version + 1
         definition = replace(definition, parts=(), first_receives="")
         self._put(replace(definition, generation=generation, restarted=restarted, state=state, reason=reason))

@@ -40,8 +40,8 @@ class UserDistribution:
         self._roster = roster
         self._conditions = conditions
         self._revision = 0
-        self._stopped: dict[str, str] = {}
-        """The conditions that the latest change of the users has paused or removed."""
+        self._warnings: list[str] = []
+        """Which conditions the latest change of the users has paused, removed or restarted."""
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve the `users` operator request.
@@ -58,9 +58,10 @@ class UserDistribution:
         if request.failed is not None:
             self._shared.users_failed = request.failed
         if request.document is not None:
+            self._warnings = []
             self._install(request.document)
-            if self._stopped:
-                return self.state() | {"stopped_conditions": self._stopped}
+            if self._warnings:
+                return self.state() | {"condition_warnings": self._warnings}
         return self.state()
 
     def state(self) -> dict[str, Any]:
@@ -109,7 +110,7 @@ class UserDistribution:
         elif former is not None:
             raise TargetError("this cluster has users; restart it to turn authentication off")
         stored.users = Users(stored.users_version if document else 0, document)
-        self._stopped = self._conditions.users_changed()
+        self._warnings = self._conditions.users_changed()
         shared.persist()
         if former is None:
             if shared.state is State.SERVING and shared.recovery is None:

@@ -72,24 +72,24 @@ class CarriedState:
                 if key in fresh.clocks:
                     state.clocks[key] = fresh.clocks[key]
 
-    def load(self, fold: Fold, *, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
+    def load(self, fold: Fold, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
         """Load the state into the new rule, and return the ends and the starts of alarms, numbered in that order.
 
-        With `restates`, the alarms that still hold also end and start again.
+        With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
         """
         fold.resume(self._state, {})
         before, after = self._alarms, _alarms(fold)
-        ends = [self._end_of(one) for name, one in before.items() if restates or name not in after]
+        ends = [self._end_of(one, note) for name, one in before.items() if restates or name not in after]
         starts = [one for name, one in after.items() if restates or name not in before]
         for one in (*ends, *starts):
             fold.emitted += 1
             one.number, one.at_us = fold.emitted, self._now_us
         return ends, starts
 
-    def _end_of(self, alarm: RuleResult) -> RuleResult:
+    def _end_of(self, alarm: RuleResult, note: str) -> RuleResult:
         # A silence ends with "retired", because "back" would claim that the device has reported.
         what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
-        added[NOTE_ATTRIBUTE] = "the condition was changed"
+        added[NOTE_ATTRIBUTE] = note
         own = {} if alarm.arrival is None else _attributes(alarm.arrival.payload)
         # The added attributes come first, because the limit of a publication cuts off the last ones.
         return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | own | added)

@@ -886,6 +886,8 @@ class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of readings that the rule has skipped since it was last edited, moved or loaded from disk."""
     skipped_reason: str = ""
     """The most frequent reason for skipping them."""
+    warning: str = ""
+    """In the reply to an edit that has discarded the rule's state: a message for the user."""
 
 
 class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):

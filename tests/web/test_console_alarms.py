@@ -168,6 +168,8 @@ async def test_conditions_are_managed_under_the_visitors_role(tmp_path):
         assert "already defined" in (await acme("condition-save", 503, name="acme/warm", text=hot))["error"]
         assert "configuration" in (await key("condition-remove", 503, name="filed"))["error"]
         assert (await key("condition-save", 400, name="bad", text="temp > then"))["position"] == 7
+        saved = await acme("condition-save", name="acme/warm", text=f"{hot} lifetime 1h", replace=True)
+        assert "restarted without its state" in saved["warning"]
         await acme("condition-save", name="acme/warm", text=hot, replace=True)
         await fleet.boss.publish_many([truck("bolt-1", 30), truck("acme-2", 10), truck("acme-1", 30)])
         filed = {"filed acme, acme-1": None, "filed acme, acme-2": None}

@@ -68,10 +68,13 @@ def test_config_check_and_check_warn_and_succeed(tmp_path, monkeypatch):
 @pytest.mark.full
 @conversation
 async def test_condition_define_warns_and_defines(tmp_path):
-    async with edge_broker(tmp_path):
+    async with edge_broker(tmp_path) as broker:
+        await broker.admin.define("warm", "exists temp then when temp > 8 per trailer")
         words = "condition", "define", "warm", "temp > 8 then when temp > 8 per truck", "--config", tmp_path
-        command = [sys.executable, "-m", "actors.cli", *words]
+        command = [sys.executable, "-m", "actors.cli", *words, "--replace", "--severity", "critical"]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+        assert [one["severity"] for one in await broker.admin.conditions()] == ["critical"]
+    assert "warning: the condition warm has restarted without its state" in done.stderr
     assert (done.returncode, "warm runs" in done.stdout) == (0, True)
     assert "warning: the alarm can never end" in done.stderr
 

@@ -244,8 +244,14 @@ async def test_a_new_part_keeps_the_permission_of_the_definer():
         users["roles"]["own"]["receive"] = "station < 15"
         await cluster.change_users(users)
         assert sorted(one.what for one in await take(alarms, 35)) == ["entered"] * 15 + ["left"] * 20
+        users["users"]["ana"]["disabled"] = True
+        await cluster.change_users(users)
         await cluster.admin.scale(connection_points=3)
         await divided(cluster, city, "ana/high", 3)
+        await city.publish_many({"station": one, "x": x} for x in (0, 9) for one in STATIONS)
+        users["users"]["ana"]["disabled"] = False
+        await cluster.change_users(users)
+        assert [one.what for one in await take(alarms, 30)] == ["left"] * 15 + ["entered"] * 15
         await city.publish_many({"station": one, "x": 0} for one in STATIONS)
         assert len({one.attributes["condition_scope"] for one in await take(alarms, 15)}) == 1
 

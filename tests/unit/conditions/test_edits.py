@@ -8,13 +8,19 @@ import pytest
 
 from cluster.config import Config, FoldingSettings
 from cluster.connection_point.rules.conditions import edits
+from cluster.connection_point.rules.conditions.running import RECEIVE_WINDOW
 from cluster.errors import RefusedError
 from cluster.health import warnings_in
 from cluster.testing import LocalCluster
 from cluster.wire.results import SCOPE_ATTRIBUTE
 from tests.support.conversation import simulated
-from tests.support.rules.conditions import COUNT, HIGH, rest, take, valid
+from tests.support.rules.conditions import COUNT, HIGH, rest, states_are, take, valid
 from tests.unit.conditions.permissions_support import ROLES, as_user, users
+
+
+async def edits_applied(cluster):
+    while any(one["edit_pending"] for one in await cluster.admin.conditions()):
+        await asyncio.sleep(0.01)
 
 
 def events(results):
@@ -29,7 +35,7 @@ async def test_a_condition_that_is_too_large_to_convert_restarts(monkeypatch):
         results = await client.subscribe("condition == 'c'")
         await client.publish_many({"station": one, "x": 9} for one in (1, 2))
         await take(results, 2)
-        await client.define("c", HIGH.replace("5", "6"), replace=True)
+        assert "without its state" in (await client.define("c", HIGH.replace("5", "6"), replace=True)).warning
         assert [one.what for one in await take(results, 3)] == ["left", "left", "restarted"]
 
 
@@ -79,6 +85,51 @@ async def test_a_narrower_permission_gets_its_own_alarms_and_nothing_of_the_othe
         assert [one.attributes[SCOPE_ATTRIBUTE] == scope for one in found] == [True, True, False]
         await boss.publish({"district": 4, "station": 4, "x": 9})
         assert events(await valid(ana, "ana/c")) == [("entered", 3)]
+
+
+@pytest.mark.parametrize(("role", "expected"), [("three", {1, 3}), ("four", set())])
+@simulated
+async def test_a_paused_alarm_publishes_nothing_and_resumes_with_what_holds_and_is_permitted(role, expected):
+    async with LocalCluster(users=users()) as cluster, as_user(cluster, "boss") as boss:
+        async with as_user(cluster, "ana") as ana:
+            await ana.define("ana/c", HIGH)
+        results = await boss.subscribe("condition == 'ana/c'")
+        await boss.publish_many({"district": 3, "station": one, "x": 9} for one in (1, 2))
+        first, _ = await take(results, 2)
+        await cluster.change_users(users(ana={"role": "three", "disabled": True}))
+        assert {one.attributes["condition_note"] for one in await take(results, 2)} == {"the condition has stopped"}
+        await states_are(cluster, "paused")
+        flapping = [(2, 9), (2, 0)] * RECEIVE_WINDOW
+        await boss.publish_many({"district": 3, "station": one, "x": x} for one, x in [*flapping, (3, 9)])
+        await cluster.change_users(users(ana={"role": role}))
+        resumed = {one.per: one for one in await take(results, len(expected)) if one.what == "entered"}
+        assert resumed.keys() == expected
+        assert not expected or resumed[1].since == first.since
+        await edits_applied(cluster)
+        await boss.publish_many({"district": one, "station": 9, "x": 9} for one in (3, 4))
+        assert events(await take(results, 1)) == [("entered", 9)]
+
+
+@simulated
+async def test_a_dead_device_is_silent_again_when_the_definer_is_enabled():
+    config = Config(folding=FoldingSettings(grace_ms=10))
+    async with LocalCluster(config=config, users=users()) as cluster, as_user(cluster, "boss") as boss:
+        async with as_user(cluster, "ana") as ana:
+            await ana.define("ana/c", silent="1s", per="station")
+        results = await boss.subscribe("condition == 'ana/c'")
+        await boss.publish({"district": 3, "station": 1})
+        for is_disabled, what in ((False, "silent"), (True, "retired")) * 2:
+            await cluster.change_users(users(ana={"role": "three", "disabled": is_disabled}))
+            assert events(await take(results, 1)) == [(what, 1)]
+
+
+@simulated
+async def test_only_an_edit_that_discards_the_state_warns(caplog):
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        for text, warns in ((HIGH, False), (HIGH.replace("5", "6"), False), (f"{HIGH}, line", True)):
+            assert bool((await client.define("c", text, replace=True)).warning) == warns
+            assert ("c has restarted without its state" in caplog.text) == warns
+            assert ("warning" in await cluster.admin.define("d", text, replace=True)) == warns
 
 
 @simulated

@@ -46,7 +46,9 @@ def test_results_after_readings_at_0_and_10_s_and_an_edit_at_60_s(old, new, expe
         reading = {"k": 1, "x": x, "t": START_S + at_s}
         former.take(Arrival("p", 1, at_s + 1, us(at_s), msgspec.msgpack.encode(reading)), reading, us(at_s))
     former.advance(us(60))
-    ends, starts = CarriedState(former, fold.query, us(60), None, keeps_history=True).load(fold, restates=False)
+    ends, starts = CarriedState(former, fold.query, us(60), None, keeps_history=True).load(
+        fold, note="changed", restates=False
+    )
     fold.restore(fold.encoded())
     results = ends + starts + fold.advance(us(200))
     assert [(one.what, one.at_us) for one in results] == [(what, us(at_s)) for what, at_s in expected]

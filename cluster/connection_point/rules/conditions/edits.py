@@ -6,6 +6,9 @@ write, so after a crash the edit has either happened or is found again.
 
 Two things outlast the edit (`LastEdits`). Readings that the old filter has matched may still arrive, and must pass the
 new one. Queued results must be published under the permission with which they were computed.
+
+A pause is an edit to the permission PAUSED: the alarms end for their audience, while the rule continues to run. A rule
+that stood still instead could not tell afterwards which devices have died or recovered meanwhile.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from functools import lru_cache, partial
 from cluster.conditions.asking import accepted_tree
 from cluster.conditions.definition import UNRESTRICTED, per_attributes, subscription_text
 from cluster.conditions.publication import restricted_attributes
+from cluster.conditions.runner import PAUSED
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, LastEdits
 from cluster.connection_point.rules.folds import CLOCKS_US, Folds, is_migrating
@@ -46,6 +50,10 @@ def receives_at(session: Session, definition: Definition, number: int) -> str:
     if not changes:
         return definition.first_receives or definition.receives
     return next((receives for first, receives in reversed(changes) if first <= number), UNRESTRICTED)
+
+
+def _audience_of(definition: Definition) -> str:
+    return PAUSED if definition.is_stopped else definition.receives
 
 
 @lru_cache(maxsize=4096)
@@ -83,7 +91,7 @@ class ConditionEdits:
         filter, query = _subscription_of(definition)
         assert query is not None, "a condition has a rule"
         running = folded.filter, folded.fold.query.text, receives_at(session, definition, NEVER)
-        if running != (filter, query.text, definition.receives) and can_carry(folded.fold.query, query):
+        if running != (filter, query.text, _audience_of(definition)) and can_carry(folded.fold.query, query):
             if not may_change or self._folds.away_since_us or is_migrating(folded) or self._moves(session):
                 return False
             if len(folded.fold.rows) > KEYS_AT_ONCE:
@@ -113,8 +121,8 @@ class ConditionEdits:
             recheck_until_us = NEVER
         receives = receives_at(session, definition, NEVER)
         # Another permission has another audience: the former one needs the alarms' ends, and the new one their starts.
-        restates = receives != definition.receives
-        if restates:
+        restates = receives != _audience_of(definition)
+        if restates and filter != former.filter:
             keeps_history &= restricted_attributes(definition.receives) <= per_attributes(definition)
         state = CarriedState(former.fold, query, self._clock.time_us, admits, keeps_history=keeps_history)
 
@@ -125,9 +133,10 @@ class ConditionEdits:
         self._folds.close(session, number)
         folded = self._folds.begin(session, number, filter, query)
         assert folded.fold is not None, "it has just begun"
-        ends, starts = state.load(folded.fold, restates=restates)
+        note = "the condition has stopped" if definition.is_stopped else "the condition was changed"
+        ends, starts = state.load(folded.fold, note=note, restates=restates)
         if restates:
-            change = folded.fold.emitted - len(starts) + 1, definition.receives
+            change = folded.fold.emitted - len(starts) + 1, _audience_of(definition)
             permissions = (*(permissions or [(0, receives)]), change)[-PERMISSIONS_KEPT:]
         folded.edits = LastEdits(recheck_until_us, permissions)
         self._folds.schedule(folded)

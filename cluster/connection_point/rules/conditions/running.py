@@ -313,7 +313,7 @@ class RunningConditions:
     def _report(self, report: ConditionReport | None) -> None:
         if report is None or self._is_gone(report.name, report.generation):
             return
-        if report.outcome != self._definitions[report.name].state:
+        if report.outcome != "running" or not self._definitions[report.name].has_state:
             self._out.append(Send(COORDINATOR_PEER, report))
 
     # Frames ------------------------------------------------------------------------------------------------------
