@@ -121,8 +121,8 @@ class ConditionKeeper:
         before, after = dict(self._list.by_name), self._list.by_name
         self._list.follow_users()
         self._distribute()
-        stopped = {name: one.state for name, one in after.items() if one.is_stopped and one != before[name]}
-        stopped |= {name: "removed" for name in before if name not in after}
+        stopped = {name: "removed" for name in before if name not in after}
+        stopped |= {name: one.state for name, one in after.items() if one.is_stopped and one != before[name]}
         text = "the condition {} is {} with its user, and raises no more alarms"
         return [text.format(*one) for one in stopped.items()] + self._restart_warnings(before)
 

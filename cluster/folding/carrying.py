@@ -63,7 +63,9 @@ class CarriedState:
         state.clocks = dict(fold.clocks)
         for key, row in fold.rows.items():
             carried = self._row(row, fold.time_of_key(key, now_us), is_expected=key in fresh.rows)
-            if carried is not None and not fresh.table.rule.is_empty(carried):
+            # A row whose alarm has ended stays until the key's next reading, so that undoing the edit restores the
+            # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
+            if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
                 state.rows[key] = carried
         for key, row in fresh.rows.items():
             if key not in state.rows and (fold.buckets is None or fold.buckets & bucket_bit(key)):

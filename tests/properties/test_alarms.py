@@ -91,13 +91,12 @@ class Scenario:
             else:
                 self.threshold = self.random.randint(2, 7)
                 await client.define("high", HIGH.format(self.threshold), replace=True)
-                self.high = {name: level for name, level in self.high.items() if level > self.threshold}
 
     async def measure(self):
         levels = {name: self.random.randrange(10) for name in self.fleet.names if name not in self.dead}
         async with self.client() as client:
             await client.publish_many([{"station": name, "level": level} for name, level in levels.items()])
-        self.high = {name: level for name, level in (self.high | levels).items() if level > self.threshold}
+        self.high |= {name: level if level > self.threshold else 0 for name, level in levels.items()}
 
     async def switch_power(self):
         for name in self.random.sample(self.fleet.names, 3):
@@ -128,7 +127,8 @@ class Scenario:
 
     async def check(self, *views):
         """Wait until the views have agreed with the model for two seconds, while the fleet keeps sending."""
-        expected = {("high", name) for name in self.high} | {("quiet", name) for name in self.dead}
+        expected = {("high", name) for name, level in self.high.items() if level > self.threshold}
+        expected |= {("quiet", name) for name in self.dead}
         begun_s = differed_s = time.monotonic()
         while time.monotonic() - differed_s < 2:
             for view in views:

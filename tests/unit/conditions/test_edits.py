@@ -124,6 +124,19 @@ async def test_a_dead_device_is_silent_again_when_the_definer_is_enabled():
 
 
 @simulated
+async def test_undoing_an_edit_restores_the_alarms_whose_cause_still_holds():
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("c", HIGH)
+        results = await client.subscribe("condition == 'c'")
+        await client.publish_many({"station": one, "x": 9} for one in (1, 2))
+        await client.define("c", HIGH.replace("5", "20"), replace=True)
+        await take(results, 4)
+        await client.publish({"station": 1, "x": 0})
+        await client.define("c", HIGH, replace=True)
+        assert events(await rest(results)) == [("entered", 2)]
+
+
+@simulated
 async def test_only_an_edit_that_discards_the_state_warns(caplog):
     async with LocalCluster() as cluster, cluster.connect() as client:
         for text, warns in ((HIGH, False), (HIGH.replace("5", "6"), False), (f"{HIGH}, line", True)):
