@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import getpass
 import json
 import sys
 import time
-from datetime import datetime
+from datetime import date, datetime, timedelta
 from typing import Any
 
 import click
@@ -21,6 +22,17 @@ from actors.text_table import table
 from cluster.errors import KittiwakeError
 
 note_option = click.option("--note", default="", metavar="TEXT", help="A note for your colleagues.")
+
+
+def _end(text: str) -> datetime:
+    """Parse a date and time, or a time of day, which means its next occurrence."""
+    try:
+        if text[2:3] != ":":
+            return datetime.fromisoformat(text)
+        today = datetime.fromisoformat(f"{date.today()}T{text}")
+    except ValueError:
+        raise ValueError(f"{text!r} is not a time such as 18:00 or 2031-05-17T08:00") from None
+    return today if today.timestamp() > time.time() else today + timedelta(days=1)
 
 
 @click.group(short_help="List, acknowledge and mute alarms.")
@@ -38,7 +50,7 @@ def alarm() -> None:
 @json_option
 @cluster_option
 def list_alarms(search: str, config_path: str | None, as_json: bool) -> None:
-    """Show the active alarms, or those whose condition and key contain SEARCH.
+    """Show the active alarms, or those that have SEARCH as their severity, or in their condition and key.
 
     \b
     kittiwake alarm list warm
@@ -60,7 +72,9 @@ def history(search: str, config_path: str | None, as_json: bool) -> None:
     kittiwake alarm history T7
     """
     found = _request(config_path, "alarm-history", search=search)["alarms"]
-    empty = "no past alarm was found; they are recorded only for a cluster that has a web server"
+    empty = "no past alarm was found"
+    if not chosen_config(config_path).web.enabled:
+        empty += "; only the web server records them, and web.enabled is false"
     _print(found, "condition key severity since_s ended_s acknowledged note", empty, as_json)
 
 
@@ -88,7 +102,7 @@ def acknowledge(condition: str, keys: tuple[str, ...], note: str, config_path: s
 @click.argument("device", nargs=-1, metavar="[NAME=VALUE]...")
 @click.option("--condition", default="", metavar="NAME", help="Mute only this condition.")
 @click.option("--for", "for_s", type=DurationType(1), help="How long the mute lasts, such as 8h.")
-@click.option("--until", type=datetime.fromisoformat, metavar="TIME", help="When it ends, such as 2031-05-17T08:00.")
+@click.option("--until", type=_end, metavar="TIME", help="When it ends, such as 18:00 or 2031-05-17T08:00.")
 @note_option
 @cluster_option
 def mute(
@@ -107,11 +121,18 @@ def mute(
     kittiwake alarm mute truck=T7 --for 8h
     kittiwake alarm mute --condition warm --for 30m --note defrosting
     """
+    from actors.web.console.devices.directory import is_listed
+
     if (for_s is None) == (until is None) or not (device or condition):
         raise click.UsageError("give a device or --condition, and either --for or --until")
     values, until_s = dict(map(_attribute, device)), until.timestamp() if until else time.time() + (for_s or 0)
     made = _ask(config_path, lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note))
     click.echo(f"muted until {_text('until_s', made.until_s)}; to end it earlier: kittiwake alarm unmute {made.id}")
+    as_text = {name: str(value) for name, value in values.items()}
+    if values and not any(is_listed(chosen_config(config_path), one) for one in (values, as_text)):
+        with contextlib.suppress(KittiwakeError):  # the mute is in force, so the command must not fail any more
+            if all(one["muted_until_s"] != made.until_s for one in _request(config_path, "alarms")["alarms"]):
+                click.echo("warning: no listed device has these values, and no alarm is newly muted", err=True)
 
 
 @alarm.command(short_help="End a mute now.")

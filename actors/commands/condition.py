@@ -154,7 +154,9 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     had_row = not name and is_listed(chosen_config(config_path), values)
     rules = _ask(config_path, lambda admin: admin.retire(values, condition=name))
     if not rules and not had_row:
-        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}")
+        quoted = [f"{key}='\"{value}\"'" for key, value in values.items() if type(value) in (int, float)]
+        hint = f"; if the device sends text, write {' '.join(quoted)}" if quoted else ""
+        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}{hint}")
     click.echo(f"retired in {rules} rule{'s' * (rules != 1)}" if rules else "removed from the list of devices")
 
 

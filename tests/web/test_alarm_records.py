@@ -235,6 +235,22 @@ async def test_only_its_user_sees_the_progress_of_a_trial(tmp_path, monkeypatch)
 
 
 @pytest.mark.full
+async def test_critical_alarms_come_first_and_a_past_alarm_keeps_its_severity(tmp_path):
+    async with fleet_of(tmp_path, ONLY_WARM) as fleet:
+        key, hot = await console_as(fleet), {"name": "hot", "text": WARM.replace("8", "20")}
+        await key("condition-save", severity="critical", **hot)
+        await fleet.boss.publish(truck("acme-1", 30))
+        await until_recorded(fleet, 2)
+        await fleet.boss.publish(truck("acme-2", 9))
+        found = await until(key, "alarms", lambda found: found["active"] == 3)
+        assert (found["critical"], found["alarms"][0]["condition"]) == (1, "hot")
+        assert (await key("alarm-acknowledge", search="Critical"))["acknowledged"] == 1
+        await fleet.boss.publish(truck("acme-1", 4))
+        await key("condition-save", severity="info", replace=True, **hot)
+        assert (await past_alarms(key, 1, search="critical"))[0]["severity"] == "critical"
+
+
+@pytest.mark.full
 async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
     for name in ("arm", "disarm"):  # the command runs in a thread
         monkeypatch.setattr(f"actors.commands.running.SignalHandlers.{name}", lambda _: None)
@@ -259,6 +275,7 @@ async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
         assert (len(listed), [one["key"] for one in listed if one["muted_until_s"]]) == (110, ["acme, acme-2"])
         await alarm("unmute", mute)
         assert await alarm("mutes") == "nothing is muted\n"
+        assert "warning: no listed device" in await alarm("mute", "truk=acme-2", "--until", "18:00")
         await fleet.boss.publish(truck("acme-1", 4))
         async with deadline():
             while "acme-1" not in (past := await alarm("history")):

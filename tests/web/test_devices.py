@@ -187,6 +187,7 @@ async def test_retiring_clears_the_row_and_the_alarms_of_one_device_and_survives
         assert [directory.is_listed(broker.config, {"serial": one}) for one in (0, 1)] == [False, True]
         async with connect(broker.url) as client:
             await client.retire(serial=1)
+        assert await broker.admin.retire({"serial": "2"}) == 0
         await broker.admin.retire({"serial": 2}, condition="serial")
     directory.folder_of(broker.config).rename(tmp_path / "lost")
     async with edge_broker(tmp_path, **sections) as broker, console_for(broker) as console:

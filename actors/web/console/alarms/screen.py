@@ -47,7 +47,7 @@ from cluster.messages.documents import Document
 from cluster.mutes import Mute, muted_until
 from cluster.readings.reading import ReadingColumns
 from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
-from cluster.wire.results import SEVERITY_ATTRIBUTE
+from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE
 
 SHOWN: Final = 100
 SUMMARISED: Final = 5
@@ -169,7 +169,7 @@ class AlarmsScreen:
         """Return what the Health screen shows of the caller's alarms."""
         found = await self.routes["alarms"].answer(caller, _Search())
         newest = [one | {"acknowledged": bool(one["acknowledged"])} for one in found["alarms"][:SUMMARISED]]
-        return {"newest": newest} | {name: found[name] for name in ("active", "unacknowledged", "note")}
+        return {"newest": newest} | {name: found[name] for name in ("active", "unacknowledged", "critical", "note")}
 
     # Alarms ------------------------------------------------------------------------------------------------------
 
@@ -179,7 +179,7 @@ class AlarmsScreen:
         )
 
     async def _alarms(self, caller: Caller, asked: _Search) -> Document:
-        """List the unacknowledged alarms first, and among them the newest."""
+        """List the unacknowledged alarms first, and among them the most severe and then the newest."""
         state, starts = await self._views.of(caller).active()
         if state == "unavailable" and not starts:
             raise Unavailable("the cluster does not answer, so the alarms are unknown")
@@ -195,19 +195,22 @@ class AlarmsScreen:
                 definitions, mutes = await asyncio.gather(self._definitions(), self._mutes())
         except (KittiwakeError, TimeoutError):
             definitions, mutes, note = {}, [], note or "The mutes and the rules cannot be read, so they are not shown."
-        active = unacknowledged = found = 0
-        first: list[tuple[bool, float, int, Result]] = []  # a heap
+        active = unacknowledged = critical = found = 0
+        first: list[tuple[bool, int, float, int, Result]] = []  # a heap
         async for one in in_turns(list(starts)):
             is_new = not records or visible(records, one, scope) is None
             active, unacknowledged = active + 1, unacknowledged + is_new
-            if _is_found(one, asked.search, device):
+            severity = _severity(one, definitions)
+            critical += severity == "critical"
+            if _is_found(one, asked.search, device, definitions):
                 found += 1
                 push = heapq.heappush if len(first) < self._shown else heapq.heappushpop
-                push(first, (is_new, one.at_s, -found, one))
+                push(first, (is_new, SEVERITIES.index(severity), one.at_s, -found, one))
         listed, rights = [one for *_, one in sorted(first, reverse=True)], MuteRights(permission)
         rows = await self._rows(caller, listed, definitions, records)
         async for one, row in in_turns(zip(listed, rows, strict=True)):
             attributes, condition = one.attributes(), definitions.get(one.condition)
+            row["severity"] = _severity(one, definitions)
             row["muted_until_s"] = muted_until(mutes, attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
         latest = (await self._devices.devices_of(caller, [device]))[0] if self._devices and device else None
@@ -217,6 +220,7 @@ class AlarmsScreen:
         return {
             "active": active,
             "unacknowledged": unacknowledged,
+            "critical": critical,
             "found": found,
             "alarms": rows,
             "note": note,
@@ -245,7 +249,9 @@ class AlarmsScreen:
         oldest_s, before_s = time.time() - permission.past_us / 1e6, asked.before_s or math.inf
         found: list[history.RecordedAlarm] = []
         async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
-            is_wanted = ended_s < before_s and one.latest[0] >= oldest_s and _is_found(one.first, asked.search, device)
+            is_wanted = (
+                ended_s < before_s and one.latest[0] >= oldest_s and _is_found(one.first, asked.search, device, {})
+            )
             if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
                 found.append(one)
                 if len(found) > self._shown:
@@ -276,7 +282,7 @@ class AlarmsScreen:
             row: Document = {
                 "activation": start.activation,
                 "condition": start.condition,
-                "severity": (condition.severity if condition else attributes.get(SEVERITY_ATTRIBUTE)) or "warning",
+                "severity": _severity(start, {}),
                 "rule": rule_text(condition, caller.permission),
                 "key": start.key[:KEY_CHARACTERS],
                 "device": device and device[0],
@@ -299,7 +305,8 @@ class AlarmsScreen:
         chosen = [one async for one in in_turns(own) if one.activation in wanted]
         ended = len(wanted) - len(chosen)  # another tenant's alarm gets the same answer
         if asked.search is not None:
-            chosen += [one async for one in in_turns(own) if _is_found(one, asked.search, {})]
+            definitions = await self._definitions()
+            chosen += [one async for one in in_turns(own) if _is_found(one, asked.search, {}, definitions)]
         elif not chosen and not asked.activations:
             raise RejectedError("this alarm is no longer active" if wanted else "the request names no alarm")
         known = None
@@ -481,8 +488,17 @@ def _check_right(caller: Caller) -> None:
         raise Forbidden("acknowledging or muting an alarm needs a role with `acknowledge: true`")
 
 
-def _is_found(start: Result, search: str, device: dict[str, Any] | None) -> bool:
-    if device is None or (search and search.casefold() not in f"{start.condition} {start.key}".casefold()):
+def _severity(start: Result, definitions: dict[str, Definition]) -> str:
+    """Return the present severity of an alarm's condition if that is given, or else the severity at its start."""
+    condition = definitions.get(start.condition)
+    severity = condition.severity if condition else start.attributes().get(SEVERITY_ATTRIBUTE, "")
+    return severity if severity in SEVERITIES else "warning"
+
+
+def _is_found(start: Result, search: str, device: dict[str, Any] | None, definitions: dict[str, Definition]) -> bool:
+    search = search.casefold()
+    has_text = not search or search in f"{start.condition} {start.key}".casefold()
+    if device is None or not (has_text or (search in SEVERITIES and search == _severity(start, definitions))):
         return False
     return not device or (bool(start.key) and _has_values(start.attributes(), device))
 

@@ -32,7 +32,6 @@ from cluster.errors import KittiwakeError
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.presets import LOCATION_OR_WILL
-from cluster.readings.limits import label_of
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 T = TypeVar("T")
@@ -60,7 +59,7 @@ def is_listed(config: Config, device: Mapping[str, Value]) -> bool:
     with contextlib.suppress(sqlite3.Error, OSError):
         if (path := _path_of(config, FORMAT, EVERYTHING_ALLOWED.receives, config.device_keys)).exists():
             with transaction(path) as index:
-                return tuple(map(label_of, device.values())) in index.by_values(tuple(device))
+                return tuple(device.values()) in index.by_values(tuple(device))
     return False
 
 

@@ -25,7 +25,6 @@ from actors.web.portal.series import HOUR_S
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.unread import KEPT_BYTES
-from cluster.readings.limits import label_of
 from cluster.wire.content import CONTENT, about_of, take_content
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.reserved import INTERNAL
@@ -47,7 +46,7 @@ AVAILABILITY: Final = ("will", "offline", "online")
 PUBLISHER: Final = "publisher()"
 """The publisher's name in the key of a rule."""
 
-Labels = tuple[str | None, ...]
+Values = tuple[Value, ...]
 Order = Literal["silent", "newest", "name"]
 _ORDERS: Final = {
     "silent": "due >= :clock, iif(due < :clock, seen, 0), place",
@@ -273,20 +272,18 @@ class DeviceIndex:
     def devices(self, most: int = -1) -> Iterator[Device]:
         return (_decode(one) for (one,) in self._execute("select record from device where seen limit ?", (most,)))
 
-    def by_values(self, attributes: Sequence[str]) -> dict[Labels, list[str]]:
-        """Group the devices' names by their last values of some attributes. This reads every device."""
-        found: dict[Labels, list[str]] = {}
+    def by_values(self, attributes: Sequence[str]) -> dict[Values, list[str]]:
+        """Group all devices' names by their last values of some attributes. As in a rule, 17 is not "17"."""
+        found: dict[Values, list[str]] = {}
         for one in self.devices():
-            found.setdefault(tuple(map(label_of, map(one.latest.get, attributes))), []).append(one.name)
+            found.setdefault(tuple(map(one.latest.get, attributes)), []).append(one.name)
         return found
 
     def retire(self, retired: Sequence[RetiredDevice]) -> int:
         """Delete the devices that have sent no reading since they were retired, and return their number."""
         groups = {names: self.by_values(names) for names in {tuple(one.device) for one in retired}}
         found = [
-            (name, at_s)
-            for device, at_s in retired
-            for name in groups[tuple(device)].get(tuple(map(label_of, device.values())), ())
+            (name, at_s) for device, at_s in retired for name in groups[tuple(device)].get(tuple(device.values()), ())
         ]
         return self._execute_many("delete from device where name = ? and seen <= ?", found).rowcount
 

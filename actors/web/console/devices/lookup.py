@@ -6,16 +6,15 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from actors.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex, Labels
+from actors.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex, Values
 from cluster.devices import FALLBACKS, device_name
 from cluster.language.normal import Value
 from cluster.messages.conditions import Device as Identity
-from cluster.readings.limits import label_of
 
 REUSED_TIMES: Final = 50
 """A pass over the index is reused for this many times its duration, which bounds the cost of a large fleet."""
 
-Groupings = dict[tuple[str, ...], tuple[float, dict[Labels, list[str]]]]
+Groupings = dict[tuple[str, ...], tuple[float, dict[Values, list[str]]]]
 """The results of `DeviceIndex.by_values`, each with the monotonic time at which it expires."""
 
 
@@ -27,7 +26,7 @@ class DeviceLookup:
         for expired in [names for names, (until_s, _) in groupings.items() if until_s < time.monotonic()]:
             del groupings[expired]
 
-    def _by_values(self, names: tuple[str, ...]) -> dict[Labels, list[str]]:
+    def _by_values(self, names: tuple[str, ...]) -> dict[Values, list[str]]:
         if names not in self._groupings:
             began_s, found = time.thread_time(), self._index.by_values(names)
             self._groupings[names] = time.monotonic() + REUSED_TIMES * (time.thread_time() - began_s), found
@@ -37,7 +36,7 @@ class DeviceLookup:
         """Return the name of the only device that can have these attribute values."""
         if all(name in key for name in self._keys) and (name := device_name(key, self._keys)):
             return name[:NAME_CHARACTERS]
-        found = self._by_values(tuple(key)).get(tuple(map(label_of, key.values())), []) if key else []
+        found = self._by_values(tuple(key)).get(tuple(key.values()), []) if key else []
         return found[0] if len(found) == 1 else None
 
     def own_key(self, device: Device, attributes: Iterable[str]) -> Identity | None:

@@ -58,8 +58,8 @@ const searchView = () => html`<input type="search" maxlength="200" aria-label="F
   .value=${chosen("search")} @input=${(/** @type {Event} */ event) => choose({ search: typed(event), before: "" })}>`;
 
 /** @param {any} answer */
-function activeView({ active, unacknowledged, found, note, alarms: listed }) {
-  const verdict = active ? `${plural(active, "active alarm")}, ${count(unacknowledged)} not acknowledged.` : "No alarm is active.";
+function activeView({ active, unacknowledged, critical, found, note, alarms: listed }) {
+  const verdict = active ? `${plural(active, "active alarm")}, ${count(unacknowledged)} not acknowledged${critical ? `, ${count(critical)} critical` : ""}.` : "No alarm is active.";
   return html`
     <div class="toolbar">
       <p class="verdict ${unacknowledged ? "bad" : active ? "warn" : "good"}" role="status">${active || !note ? verdict : ""}</p>

@@ -93,7 +93,7 @@ export function view() {
     ${one ? html`
       <section class="card stack">
         <div class="controls">
-          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView(one, one.cut_off)}</h2>
+          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView({ ...one, silent: one.silent || alarms.isSilent(one.name) }, one.cut_off)}</h2>
           ${one.may_retire ? html`<button @click=${() => retire(one.name)}>Retire…</button>` : nothing}
         </div>
         <p class="muted">

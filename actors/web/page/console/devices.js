@@ -96,6 +96,7 @@ function tableView({ devices, found, page, pages, cut_off, station }) {
     <p class="muted">
       A device is named by <code>${station}</code> or <code>device</code>, or else by its topic or client id.
       It is silent once it is reported offline, or after two of its usual intervals without a reading, and at least two minutes.
+      A condition with a shorter limit raises its alarm earlier.
     </p>`;
 }
 

@@ -78,14 +78,14 @@ function rowsView(rows, none = "") {
 function devicesView({ total, silent, note: remark }, rate) {
   const state = silent
     ? html`<a class="warn" href=${link("devices", { state: "silent" })}>${count(silent)} silent</a>`
-    : total ? "None is silent." : remark ? "" : "No device has reported yet.";
+    : total ? "None is overdue by its usual interval." : remark ? "" : "No device has reported yet.";
   return html`${figure(total, state)} ${note(rate == null ? "" : `${plural(Math.round(rate), "publication")} per second.`)} ${note(remark)}`;
 }
 
-/** @param {{active: number, unacknowledged: number, newest: any[], note?: string}} alarms */
-function alarmsView({ active, unacknowledged, newest, note: remark }) {
+/** @param {{active: number, unacknowledged: number, critical: number, newest: any[], note?: string}} alarms */
+function alarmsView({ active, unacknowledged, critical, newest, note: remark }) {
   const state = unacknowledged
-    ? html`<span class="bad">${count(unacknowledged)} not acknowledged</span>`
+    ? html`<span class="bad">${count(unacknowledged)} not acknowledged${critical ? `, ${count(critical)} critical` : ""}</span>`
     : active ? "All are acknowledged." : remark ? "" : "No alarm is active.";
   const rows = newest.map(({ condition, key, severity, since_s, acknowledged }) => ({
     name: html`${severityView(severity)} ${key ? `${condition}: ${key}` : condition}`,
