@@ -67,8 +67,10 @@ class CarriedState:
             # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
             if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
                 state.rows[key] = carried
+        retired = set(fold.query.expected_keys()) - fold.rows.keys()
         for key, row in fresh.rows.items():
-            if key not in state.rows and (fold.buckets is None or fold.buckets & bucket_bit(key)):
+            is_own = fold.buckets is None or fold.buckets & bucket_bit(key)
+            if is_own and key not in state.rows and key not in retired:
                 state.rows[key] = row
                 state.timelines.pop(key, None)
                 if key in fresh.clocks:

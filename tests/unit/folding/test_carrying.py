@@ -53,3 +53,10 @@ def test_results_after_readings_at_0_and_10_s_and_an_edit_at_60_s(old, new, expe
     results = ends + starts + fold.advance(us(200))
     assert [(one.what, one.at_us) for one in results] == [(what, us(at_s)) for what, at_s in expected]
     assert [one.number - former.emitted for one in results] == list(range(1, len(results) + 1))
+
+
+def test_an_expected_device_stays_retired():
+    former, fold = (Fold(parse_query(f"silent {time} expect (1, 2) per k"), us(0)) for time in ("30s", "40s"))
+    former.retire({"k": 1}, us(5))
+    CarriedState(former, fold.query, us(10), None, keeps_history=True).load(fold, note="changed", restates=False)
+    assert [(one.what, one.at_us) for one in fold.advance(us(200))] == [("silent", us(40))]
