@@ -46,6 +46,7 @@
     referrals          divides the capacity of partner clusters among the connection points
     service_loads      keeps the load of the processes that do not scale
     sinks              keeps the sink process's latest report
+    mutes              keeps the mutes, and the alarms that sinks hold because of them
     pipeline           keeps the latest report of the pipeline's process
     start_gate         makes publishers wait until the receivers of a starting cluster are ready
     health             collects the facts for the health verdict

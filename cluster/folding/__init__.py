@@ -38,6 +38,7 @@ docs/reference/rules.md for the language.
     side_messages      decides whether an alarm uses a will or a message on a side topic
     saved_state        the stored form of a rule's state
     fold               runs a rule: keys, timers and the clock
+    carrying           converts an alarm's state for an edited rule
     trial              runs a rule on recorded readings, without a cluster
     records            persists rule state incrementally
 """

@@ -163,7 +163,7 @@ def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
     fold, day_us = Fold(parse_query("silent 10d per all"), 0), 86_400 * SECOND
     fold.take(arrival_of(0, 0, {}), {}, 0)
     assert [one.what for day in range(20) for one in fold.advance(day * day_us)] == ["silent"]
-    assert not fold.rows
+    assert [one.what for one in fold.take(arrival_of(1, 20 * day_us, {}), {}, 20 * day_us)] == ["back"]
 
 
 EXTREMES = (2**64 - 1, -(2**63), 2**63, 1.7e308, -1.7e308, 0, -0.0, True, None, "", "ñ")
