@@ -58,8 +58,10 @@ from cluster.messages.conditions import (
     DividePart,
     Part,
     PartReport,
+    RetiredDevice,
     RetireDevice,
     StartCondition,
+    restart_warning,
 )
 from cluster.messages.events import (
     DISK_FULL,
@@ -522,6 +524,7 @@ __all__ = [
     "ResumeClient",
     "Retire",
     "RetireDevice",
+    "RetiredDevice",
     "Run",
     "SealOutput",
     "SeenLately",
@@ -571,6 +574,7 @@ __all__ = [
     "WritesWait",
     "client_key",
     "first_number",
+    "restart_warning",
     "slot_of",
     "subscription_id",
 ]
