@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 from itertools import accumulate
@@ -78,8 +79,10 @@ def test_each_result_is_published_once_while_its_home_leaves_and_is_killed(tmp_p
         numbers.done = True
 
     async def story():
-        async with launch(config) as broker, connect(url, client_id="wall", durable=True) as client:
+        async with launch(config) as broker, contextlib.AsyncExitStack() as stack:
             assert await asyncio.to_thread(define) == [("sum", "configured"), ("sum-of-sums", "defined")]
+            # Only now, because this session lands on either connection point, and would affect the placement.
+            client = await stack.enter_async_context(connect(url, client_id="wall", durable=True))
             reading = asyncio.create_task(numbers.read(await client.subscribe("exists condition")))
             await asyncio.gather(numbers.publish(client), disturb(broker))
             await eventually(lambda: all(len(sums) >= numbers.count for sums in numbers.sums.values()))
