@@ -58,6 +58,8 @@ class FoldResumption:
                 else:
                     self._folds.schedule(folded)
         with_rules = [one.as_durable for one in self._table.sessions.values() if one.folds]
+        if not with_rules:  # a slot that returns empty must not apply its absence to the rules that then move here
+            self._folds.away_since_us = 0
         self._folds.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
         self._divisions.resume(cuts, recovered.listening_us)
 
