@@ -393,7 +393,7 @@ class Admin:
         note: str = "",
         scope: str = "all",
     ) -> Mute:
-        """Keep new alarms from the sinks that notify people. Those still active are sent when the mute ends.
+        """Stop sinks from notifying people of new alarms. Those still active are sent when the mute ends.
 
         Args:
             condition: The condition's name, or "" for all conditions.

@@ -1,4 +1,4 @@
-"""Mutes, which keep the alarms of a condition or a device from the sinks that notify people until a given time."""
+"""A mute stops sinks from notifying people of a condition's or a device's alarms, until a given time."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ def _names_one_tenant(form: NormalForm) -> bool:
 
 
 def device_in(result: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the attribute values that tell an alarm from the others of its condition."""
+    """Return the attribute values that distinguish an alarm from the others of its condition."""
     named = key_of(result)
     is_complete = "key" not in result or (named and f"key_{len(named) + 1}" not in result)
     return named if is_complete else named | {"key": result["key"]}  # a chain or a grid cell has no such attributes

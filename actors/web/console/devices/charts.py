@@ -38,7 +38,7 @@ STATES_MAX: Final = 12
 """An attribute's further states are drawn as OTHER."""
 OTHER: Final = "(other)"
 SKEW_S: Final = 300
-"""A reading that arrives in a period is drawn at its arrival if it is dated outside it, and further off than this."""
+"""A reading dated outside the chart's period, and more than this from its arrival time, is drawn at its arrival."""
 _MINOR: Final = re.compile(
     r"(?i)(^|[._])(id|iccid|imei|imsi|serial|version|seq|uptime\w*|heap|battery|rssi|snr|linkquality|wifi)($|[._])"
 )

@@ -8,7 +8,7 @@ Two things outlast the edit (`LastEdits`). Readings that the old filter has matc
 new one. Queued results must be published under the permission with which they were computed.
 
 A pause is an edit to the permission PAUSED: the alarms end for their audience, while the rule continues to run. A rule
-that stood still instead could not tell afterwards which devices have died or recovered meanwhile.
+that was stopped instead would not know afterwards which devices have died or recovered meanwhile.
 """
 
 from __future__ import annotations
