@@ -48,6 +48,7 @@ class AlertmanagerDestination(WebhookDestination):
         """The alarms that have started or ended since the latest round began. Its search may be out of date."""
         self._unlisted: dict[str, Notification] = {}
         """The starts that no search has found yet. A start is never found if there was no space to retain it."""
+        self._is_first_round = True
         self._posting = asyncio.Lock()
 
     async def write(self, batch: Sequence[Notification]) -> int:
@@ -77,12 +78,17 @@ class AlertmanagerDestination(WebhookDestination):
         for name in self._unlisted.keys() - self._written:
             if name in active or (source.misses_ends and name not in recent):
                 del self._unlisted[name]
-        active = await muting.unmuted(active | self._unlisted, self._firing)
-        names = [*(self._firing.keys() | (active.keys() - recent))]
+        unmuted = await muting.unmuted(active | self._unlisted, self._firing)
+        if self._is_first_round:  # an earlier run of the sink may have fired alarms that have been muted since
+            for name in active.keys() - unmuted.keys():
+                if name not in muting.held or muting.held[name].may_be_sent:
+                    self._firing.setdefault(name, self._alert(active[name]))
+            self._is_first_round = False
+        names = [*(self._firing.keys() | (unmuted.keys() - recent))]
         for at in range(0, len(names), ALERTS_PER_REQUEST):
             async with self._posting:
                 part = names[at : at + ALERTS_PER_REQUEST]
-                await self._change({name: active.get(name) for name in part if name not in self._written})
+                await self._change({name: unmuted.get(name) for name in part if name not in self._written})
         if not names:
             await self._post([])  # so that an outage is noticed before the first alarm
 

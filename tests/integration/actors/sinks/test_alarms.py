@@ -339,6 +339,25 @@ def test_an_alarm_that_is_not_retained_keeps_firing(tmp_path):
     asyncio.run(scenario())
 
 
+def test_alertmanager_resolves_an_alarm_that_was_muted_while_the_sink_was_stopped(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    own = {"url": f"http://127.0.0.1:{port}", "resend_s": 0.2, "labels": {"site": "x"}}
+    sinks = {"a": {"filter": "exists condition", "alertmanager": own}}
+
+    async def scenario():
+        async with alertmanager(tmp_path, port), edge_broker(tmp_path, sinks=sinks) as broker:
+            await broker.admin.define("warm", RULE)
+            await report(broker, 9, *"ab")
+            async with running(broker, "a"):
+                await until_firing(port, "ab")
+            await mute(broker, "", {"truck": "a"})
+            async with running(broker, "a"):
+                await until_firing(port, "b")
+
+    asyncio.run(scenario())
+
+
 def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_path, monkeypatch):
     monkeypatch.setattr("actors.sinks.alertmanager.time", SimpleNamespace(time=lambda: time.time() + 5))  # a fast clock
     with socket.create_server(("127.0.0.1", 0)) as free:
