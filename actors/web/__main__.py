@@ -31,7 +31,7 @@ async def _serve(listener: socket.socket) -> None:
     # way: its steps are short, and it carries the publications of the HTTP API.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(initializer=give_way))
     config = msgspec.json.decode(first, type=Config)
-    site = Site(config, partial(local_client, config))
+    site = Site(config, partial(local_client, config), is_main=True)
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(serve_for_ever(site, listener)), tasks.create_task(exit_if_hung())]
         with reporting_load(config, "web"):

@@ -67,6 +67,7 @@ class About:
                 "timezone": settings.readings.timezone,
                 "tiles": settings.tiles,
                 "credit": settings.credit,
+                **({"push": True} if settings.push else {}),
                 "outlines": self._outline_urls,
                 "quantities": [
                     {

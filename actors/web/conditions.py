@@ -24,6 +24,7 @@ from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, Active
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
+from cluster.config import WebSettings
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
@@ -99,8 +100,8 @@ class ConditionAlarms:
             "active": active[:ACTIVE_MAX],
             "ended": ended[:ENDED_MAX],
         }
-        if not self._visitor.is_logged_in and self._site.config.web.conditions is None:
-            for alarm in (*active, *ended):  # a key can name a customer or a patient
+        if not shows_keys(self._site.config.web, self._visitor.is_logged_in):
+            for alarm in (*active, *ended):
                 alarm.key = None
         return msgspec.json.encode(document)
 
@@ -215,11 +216,21 @@ class ConditionAlarms:
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._quantities is None:
             return result
-        station = one.attributes.get(self._columns.station)
-        is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
-        readings = readings_of(one.attributes, self._columns, one.time)
-        values = tuple((each.quantity, each.value) for each in readings if each.quantity in self._quantities)
-        return result._replace(station=station_name(station) if is_key else None, values=values, payload=b"")
+        return for_map(result, one, self._columns, self._quantities)
+
+
+def for_map(result: Result, one: Notification, columns: ReadingColumns, quantities: Collection[str]) -> Result:
+    """Replace a result's attributes by what the map shows of them."""
+    station = one.attributes.get(columns.station)
+    is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
+    readings = readings_of(one.attributes, columns, one.time)
+    values = tuple((each.quantity, each.value) for each in readings if each.quantity in quantities)
+    return result._replace(station=station_name(station) if is_key else None, values=values, payload=b"")
+
+
+def shows_keys(settings: WebSettings, is_logged_in: bool) -> bool:
+    """Return whether a visitor sees the keys of alarms, which can name a customer or a patient."""
+    return is_logged_in or settings.conditions is not None
 
 
 def results_filter(names: list[str] | None = None) -> str:

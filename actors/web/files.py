@@ -53,7 +53,7 @@ class PageFiles:
         self._read()
 
     def page(self, request: web.Request, name: str) -> web.Response:
-        """Serve an HTML file from `page/`. The route must be at the top level, such as `/` or `/cluster`."""
+        """Serve a file from `page/` at a fixed URL. The route must be at the top level, such as `/` or `/cluster`."""
         if self._reread:
             self._read()
         return self._bodies[name].response(request)

@@ -93,7 +93,7 @@ def _content_security_policy(tiles: str | None, embedders: list[str]) -> str:
     ancestors = " ".join(site.rstrip("/") for site in embedders) or "'none'"
     return (
         f"default-src 'none'; script-src 'self'; style-src 'self'; img-src {images}; connect-src 'self'; "
-        f"base-uri 'none'; form-action 'self'; frame-ancestors {ancestors}"
+        f"manifest-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors {ancestors}"
     )
 
 

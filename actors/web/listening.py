@@ -29,6 +29,13 @@ def check_page(config: Config) -> None:
 
 def check_files(config: Config) -> None:
     About(config.web)
+    if config.web.push is not None:
+        from actors.sinks.urls import AllowedUrls  # slow to import
+
+        try:
+            AllowedUrls(config.web.push.endpoints)
+        except ConfigError as error:
+            raise ConfigError(f"web.push.endpoints: {error}") from error
     if config.web.tls is not None:
         read_certificate(config.web.tls, "web.tls")
 

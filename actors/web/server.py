@@ -28,6 +28,10 @@ def make_app(site: Site) -> web.Application:
     if site.config.web.api and site.local:
         api.install(app, site)
     visitors.install(app, site)
+    if site.config.web.push and site.local:
+        from actors.web.push import routes as push  # the extra `web` lacks its packages
+
+        push.install(app, site, site.config.web.push)
     app.router.add_get("/{digest:[0-9a-f]{12}}/{name:.+}", site.files.asset)
     return app
 

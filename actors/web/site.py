@@ -25,6 +25,8 @@ class Site:
     """Whether the cluster's data directory is on this machine. The console requires this."""
     admin: Admin | None = field(default=None, kw_only=True)
     """The console's admin client. None uses the coordinator named in the cluster's `run.json`."""
+    is_main: bool = field(default=False, kw_only=True)
+    """Whether the cluster has started this server. It then takes Web Push over from any `kittiwake web`."""
     files: PageFiles = field(default_factory=PageFiles)
     demo: dict[str, int] | None = None
     """The status of `kittiwake demo` for the page's header, or None outside the demo."""

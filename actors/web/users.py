@@ -50,6 +50,8 @@ class KnownUsers:
     def __init__(self, config: Config) -> None:
         self.names: list[str] = []
         """The users that are listed in the file, as of the last call of `gate`."""
+        self.are_unknown = False
+        """Whether nobody has access, because no version of the file could be read."""
         self._reader = users_reader(config, cached_document)
         self._expected = config.users is not None or any(port.needs_users for port in config.ports.values())
         self._gate = Gate(secrets.token_bytes(32))
@@ -79,11 +81,11 @@ class KnownUsers:
                     self._install(await asyncio.to_thread(self._reader.read))
                 elif self._is_locked_out and not self._expected and not self._reader.exists:
                     self._gate.install(Users(0, b""))  # the store responds again, and has no users
-                    self._is_locked_out = False
+                    self._is_locked_out = self.are_unknown = False
             except KittiwakeError as error:  # `kittiwake up` and `kittiwake status` report the error
                 if self._gate.is_open:
                     self._install(UsersDocument())
-                    self._is_locked_out = isinstance(error, StoreError)
+                    self._is_locked_out, self.are_unknown = isinstance(error, StoreError), True
             self._checked_s = time.monotonic()
         return self._gate
 
@@ -133,7 +135,7 @@ class KnownUsers:
 
     def _install(self, document: UsersDocument) -> None:
         self._gate.install(Users(self._gate.version + 1, encode(document)))
-        self.names = list(document.users)
+        self.names, self.are_unknown = list(document.users), False
 
 
 @dataclass(frozen=True, slots=True)

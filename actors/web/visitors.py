@@ -100,12 +100,12 @@ class _Visitors:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._settings = site.config.web
-        self._about = About(self._settings)
-        self._users = KnownUsers(site.config)
-        self._sessions = Sessions(self._users, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
+        self.about = About(self._settings)
+        self.users = KnownUsers(site.config)
+        self._sessions = Sessions(self.users, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
         self._views: dict[tuple[str, GuestLogin | None], _UserView] = {}
         self._tasks = asyncio.TaskGroup()
-        self.public = MapView(site, self._about, Visitor(self._users, self._settings.user))
+        self.public = MapView(site, self.about, Visitor(self.users, self._settings.user))
 
     async def run(self) -> None:
         """Run the views, and close those that are no longer used, until cancelled."""
@@ -126,27 +126,27 @@ class _Visitors:
         """Handle `GET /login`. The cookie of a session that has ended is deleted."""
         session = await self._session(request)
         user, view = (None, "") if session is None else (session.user, _view_id(session))
-        response = _json({"mode": await self._mode(), "user": user, "view": view})
+        response = json_response({"mode": await self._mode(), "user": user, "view": view})
         if session is None and _cookie_name(request) in request.cookies:
             self._set_cookie(request, response, "")
         return response
 
     async def log_in(self, request: web.Request) -> web.Response:
         if await self._mode() == "none":
-            raise _refusal(web.HTTPForbidden, "this page has no login", "no_login")
+            raise refusal(web.HTTPForbidden, "this page has no login", "no_login")
         try:
             given = msgspec.json.decode(await request.read(), type=_Credentials)
         except (msgspec.DecodeError, UnicodeError) as error:
-            raise _refusal(web.HTTPBadRequest, str(error).replace("$.", ""), "malformed") from error
+            raise refusal(web.HTTPBadRequest, str(error).replace("$.", ""), "malformed") from error
         address = visitor_address(request, self._settings)
         try:
             token = await self._sessions.log_in(given.user.strip(), given.password, address)
         except AccessDenied as error:
-            raise _refusal(web.HTTPForbidden, str(error), "wrong" if str(error) == WRONG else "login") from error
+            raise refusal(web.HTTPForbidden, str(error), "wrong" if str(error) == WRONG else "login") from error
         except RefusedError as error:
-            raise _refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
+            raise refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
         answer = {"token": await request.app[CONSOLE_SESSIONS].join(self._sessions, token)} if given.console else {}
-        return self._set_cookie(request, _json(answer), token)
+        return self._set_cookie(request, json_response(answer), token)
 
     async def join(self, request: web.Request, response: web.Response, console_token: str) -> None:
         """Extend a new login on the console to the map, by setting the cookie in its response."""
@@ -155,19 +155,19 @@ class _Visitors:
 
     async def log_out(self, request: web.Request) -> web.Response:
         self._sessions.log_out(request.cookies.get(_cookie_name(request), ""))
-        return self._set_cookie(request, _json({}), "")
+        return self._set_cookie(request, json_response({}), "")
 
     async def _mode(self) -> str:
         if self._settings.login != "optional":
             return self._settings.login
-        return "optional" if self._site.local and not (await self._users.gate(USERS_AGE_S)).is_open else "none"
+        return "optional" if self._site.local and not (await self.users.gate(USERS_AGE_S)).is_open else "none"
 
     async def _session(self, request: web.Request) -> Session | None:
         token = request.cookies.get(_cookie_name(request))
         try:
             return await self._sessions.find(token, USERS_AGE_S) if token else None
         except RefusedError as error:
-            raise _refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
+            raise refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
 
     def _set_cookie(self, request: web.Request, response: web.Response, token: str) -> web.Response:
         self._sessions.discard(request.cookies.get(_cookie_name(request), ""))
@@ -180,20 +180,25 @@ class _Visitors:
 
     # Views -------------------------------------------------------------------------------------------------------
 
-    async def serve(self, request: web.Request) -> web.StreamResponse:
-        """Answer a request for data from the visitor's view."""
+    async def admit(self, request: web.Request) -> Session | None:
+        """Return a request's session, or None if it may see the public map. Raises an HTTP error otherwise."""
         session = await self._session(request)
         if session is None:
             if request.cookies.get(_cookie_name(request)):  # do not pass public data off as the user's
-                raise _refusal(web.HTTPForbidden, "the login has ended; log in again", "login")
+                raise refusal(web.HTTPForbidden, "the login has ended; log in again", "login")
             if self._settings.login == "required":
-                raise _refusal(web.HTTPForbidden, "this page needs a login", "login")
+                raise refusal(web.HTTPForbidden, "this page needs a login", "login")
+        return session
+
+    async def serve(self, request: web.Request) -> web.StreamResponse:
+        """Answer a request for data from the visitor's view."""
+        if (session := await self.admit(request)) is None:
             return await self.public.routes[request.path](request)
         if request.path in self.public.constant:
             return await self.public.constant[request.path](request)
         if not self._has_space_for(session):
             if request.path == "/about":  # the page must load to show the reason
-                return about_response(request, self._about, ())
+                return about_response(request, self.about, ())
             return await _turn_away(request, f"the page has its limit of {VIEWS_MAX} logged-in users")
         with self._view_of(session) as own:
             watching = asyncio.create_task(self._disconnect_at_change(request, _view_id(session), own))
@@ -247,8 +252,8 @@ class _Visitors:
         def connect(**options: object) -> Client:
             return self._site.connect(user=user, password=password, client_id=f"/map-{secrets.token_hex(4)}", **options)
 
-        visitor = Visitor(self._users, user, guest, is_logged_in=True)
-        view = MapView(replace(self._site, connect=connect), self._about, visitor, self.public)
+        visitor = Visitor(self.users, user, guest, is_logged_in=True)
+        view = MapView(replace(self._site, connect=connect), self.about, visitor, self.public)
         own = self._views[user, guest] = _UserView(view, self._tasks.create_task(view.run()), "")
         return own
 
@@ -256,11 +261,11 @@ class _Visitors:
         """Keep the histories of listed users complete between their visits. Users who never came have none."""
         await asyncio.sleep(IDLE_S)
         while True:
-            gate, visitors = await self._users.gate(), {}
-            async for user in in_turns(self._users.names):
+            gate, visitors = await self.users.gate(), {}
+            async for user in in_turns(self.users.names):
                 permission = gate.permission(user, None, MAP_CLIENT)
                 if permission is not None and permission.past_us and permission.receive_form:
-                    visitors[permission.receives] = Visitor(self._users, user, is_logged_in=True)
+                    visitors[permission.receives] = Visitor(self.users, user, is_logged_in=True)
             async for visitor in in_turns(visitors.values()):
                 with contextlib.closing(history_of(self._site, visitor)) as history:
                     if await history.exists():
@@ -275,7 +280,7 @@ async def _turn_away(request: web.Request, reason: str) -> web.StreamResponse:
     """Refuse a request at a limit. A browser can read the reason for a WebSocket only from its close frame."""
     websocket = web.WebSocketResponse(timeout=WATCH_S)
     if not websocket.can_prepare(request):
-        raise _refusal(web.HTTPServiceUnavailable, reason, "limit")
+        raise refusal(web.HTTPServiceUnavailable, reason, "limit")
     await websocket.prepare(request)
     await websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
     return websocket
@@ -298,9 +303,9 @@ def _cookie_name(request: web.Request) -> str:
     return f"kittiwake-{port}" if port.isascii() and port.isdigit() else "kittiwake"
 
 
-def _json(document: object) -> web.Response:
+def json_response(document: object) -> web.Response:
     return web.json_response(document, headers={"Cache-Control": "no-store"})
 
 
-def _refusal(kind: type[web.HTTPError], reason: str, code: str) -> web.HTTPError:
+def refusal(kind: type[web.HTTPError], reason: str, code: str) -> web.HTTPError:
     return kind(text=msgspec.json.encode({"error": reason, "code": code}).decode(), content_type="application/json")

@@ -8,6 +8,11 @@ from msgspec import Meta
 
 from cluster.config.base import File, Port, Positive, Settings
 from cluster.config.listeners import TlsFiles
+from cluster.config.sinks import SESSION_PREFIX
+
+PUSH_SINK = "web.push"
+"""The name under which Web Push is listed among the sinks, whose own names have no dot."""
+PUSH_CLIENT_ID = f"kittiwake/{SESSION_PREFIX}{PUSH_SINK}"
 
 _Word = Annotated[str, Meta(min_length=1, max_length=40)]
 
@@ -27,6 +32,23 @@ class WebHistory(Settings, frozen=True):
     """The history behind the web page's charts. raw_days: number of days for which individual readings are kept."""
 
     raw_days: Positive = 31
+
+
+class WebPush(Settings, frozen=True):
+    """Alarms on visitors' phones, by Web Push.
+
+    contact: A `mailto:` or `https:` URL at which the push services can reach the operator.
+    endpoints: The push services that the server may call. An entry also allows the paths below it, and `*.` allows a
+    host's subdomains. The defaults are the services of Google, Mozilla, Apple and Microsoft.
+    """
+
+    contact: Annotated[str, Meta(pattern=r"^(mailto:|https://)\S{3,200}\Z")]
+    endpoints: tuple[str, ...] = (
+        "https://fcm.googleapis.com",
+        "https://updates.push.services.mozilla.com",
+        "https://*.push.apple.com",
+        "https://*.notify.windows.com",
+    )
 
 
 class WebSettings(Settings, frozen=True):
@@ -63,7 +85,8 @@ class WebSettings(Settings, frozen=True):
     history: For how many days charts keep individual readings. Hourly means do not expire.
     grafana: A Grafana URL that the console links to.
     viewers: Maximum open pages. Further ones are refused. Users who have few pages share a reserve of another quarter.
-    viewers_per_address: Maximum open pages per client address.
+    viewers_per_address: Maximum open pages per client address. It also limits an address's phones without a login.
+    push: `{contact: "mailto:ADDRESS"}` lets visitors get alarms on their phones while the page is closed.
     """
 
     enabled: bool = True
@@ -92,6 +115,7 @@ class WebSettings(Settings, frozen=True):
     login: Literal["none", "optional", "required"] = "optional"
     conditions: Annotated[list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(max_length=500)] | None = None
     noun: dict[Literal["en", "es"], Annotated[list[_Word], Meta(min_length=2, max_length=2)]] = {}
+    push: WebPush | None = None
 
 
 SHIPPED_OUTLINES = ("madrid", "laro")

@@ -1,9 +1,9 @@
-"""Keeps the latest report of the sink process, for the status document and the metrics."""
+"""Keeps the latest reports of the sink process and of Web Push, for the status document and the metrics."""
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +11,7 @@ import msgspec
 
 from cluster.config import Config
 from cluster.config.sinks import Sink
+from cluster.config.web import PUSH_CLIENT_ID, PUSH_SINK
 from cluster.health import BACKLOG_GAUGES
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
@@ -45,6 +46,28 @@ class SinkReports:
         self._report = Report("", rows)
         self._heard_ms = 0
         self._retries: set[str] = set()
+        self._push: tuple[Mapping[str, Any], int] | None = None
+        """The web server's latest row, and when it arrived."""
+        self.config: Callable[[], Config] = lambda: config
+        """Returns the configuration in effect."""
+
+    def record_push(self, row: Mapping[str, Any]) -> None:
+        self._push = row, self._shared.now_ms
+
+    def _push_rows(self) -> dict[str, dict[str, Any]]:
+        """Return the row of Web Push. It is never `starting` or `down`, because a launcher would wait for it."""
+        is_configured = self.config().web.push is not None
+        if self._push is None and is_configured:
+            self.record_push({})
+        if self._push is None:
+            return {}
+        row = {"state": "connecting", **self._push[0], "kind": "push", "client_id": PUSH_CLIENT_ID}
+        if (silent_ms := self._shared.now_ms - self._push[1]) > SILENT_MS:
+            if not is_configured:
+                self._push = None
+                return {}
+            row |= {"state": "failed", "stalled_s": silent_ms / 1000, "error": "the web server does not report"}
+        return {PUSH_SINK: row | {"has_queue": True, "has_previous_filter": False}}
 
     def retry(self, name: str) -> None:
         """Ask a sink to try again now, in the reply to the next report."""
@@ -72,7 +95,7 @@ class SinkReports:
             missing = [repr(one) for one in row.get("conditions", ()) if one not in self._shared.stored.conditions]
             if missing and row["state"] != "disabled":
                 row["warning"] = f"there is no condition {' or '.join(missing)}, which its filter names"
-        return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
+        return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks | self._push_rows()}
 
     def _has_queue(self, row: Mapping[str, Any]) -> bool:
         """Return whether a durable session collects what the sink's present settings ask for."""

@@ -62,10 +62,10 @@ class RecordStore:
         self._instance, self._sequence = FIRST_INSTANCE + secrets.randbits(61), 1
         self._key = b""
 
-    async def load(self, what: str, kind: type[T]) -> dict[Place, T]:
+    async def load(self, what: str, kind: type[T], timeout_s: float | None = None) -> dict[Place, T]:
         name = f"{what}-{secrets.token_hex(4)}"
         try:
-            async with asyncio.timeout(LOAD_S), internal_client(self._config, name) as client:
+            async with asyncio.timeout(timeout_s or LOAD_S), internal_client(self._config, name) as client:
                 stream = await client.subscribe(filter_of(what), policy="disconnect", initial="valid", wakes=False)
                 retained = await stream.caught_up()
         except TimeoutError as error:

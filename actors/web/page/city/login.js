@@ -5,7 +5,7 @@ import { fetchPatiently } from "./fetching.js";
 import { say } from "./words.js";
 
 /** @type {{ mode: "none" | "optional" | "required", user: string | null, view: string }} */
-const session = await fetchPatiently("login");
+export const session = await fetchPatiently("login");
 
 if (session.mode === "required" && session.user === null) await (await import("./login-form.js")).loginPage();
 

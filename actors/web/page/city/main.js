@@ -62,6 +62,7 @@ function applyChoices() {
   if (choices.station !== null) lazy("station");
   if (choices.alarms) lazy("alarms");
   if (choices.alarms) lazy("conditions");
+  if (about.push && !choices.wall) lazy("push");
   if (choices.sources) lazy("coverage");
   draw();
 }
@@ -163,6 +164,7 @@ function details(scene) {
   if (station !== null && screens.station) return screens.station.stationPanel(scene, station, days, choose, draw);
   return html`${tabs(say("list"), [[false, say("stations")], [true, say("alarms")]], alarms, (alarms) => choose({ alarms }))}
     ${live.status?.demo?.delivered && !screens.station ? html`<p class="muted">${say("demo.hint")}</p>` : ""}
+    ${alarms ? screens.push?.pushForm(scene, draw) : ""}
     ${alarms ? screens.conditions?.conditionAlarms(screens.alarms?.alarmList(scene, draw), choose, draw) : stationList(scene, choices.find, choose)}`;
 }
 

@@ -28,6 +28,7 @@ export interface About {
   timezone: string;
   tiles: string | null;
   credit: string | null;
+  push?: true;
   outlines: { url: string; bbox?: number[] }[];
   quantities: Quantity[];
 }
@@ -102,6 +103,7 @@ export interface Modules {
   clusters: typeof import("./clusters.js");
   conditions: typeof import("./conditions.js");
   coverage: typeof import("./coverage.js");
+  push: typeof import("./push.js");
   station: typeof import("./station.js");
   world: typeof import("./world.js");
 }

@@ -27,7 +27,7 @@ export function view() {
 
 /** Return whether a sink is failing. One whose destination refuses every notification keeps running. @param {any} sink */
 export const isFailing = ({ state, last_failure, last_success }) =>
-  state === "running" ? last_failure > (last_success ?? 0) : !["starting", "disabled"].includes(state);
+  state === "running" ? last_failure > (last_success ?? 0) : !["starting", "connecting", "disabled"].includes(state);
 
 /** @param {any} sink */
 export function stateView(sink) {
@@ -51,10 +51,10 @@ function sinkView(sink, place) {
     <div class="controls">
       <div>
         <h2><bdi id="sink-${place}">${name}</bdi> ${stateView(sink)}</h2>
-        ${kind ? html`<p class="muted">${capital(kind)}, for <code>${filter}</code></p>` : nothing}
+        ${filter ? html`<p class="muted">${capital(kind)}, for <code>${filter}</code></p>` : nothing}
       </div>
       ${session.about.may_operate
-        ? html`<p class="controls">${buttonView(name, "sink-test", "Send a test")} ${unsent ? buttonView(name, "sink-resend", `Resend ${plural(unsent, "dead letter")}`) : nothing}</p>`
+        ? html`<p class="controls">${name === "web.push" ? nothing : buttonView(name, "sink-test", "Send a test")} ${unsent ? buttonView(name, "sink-resend", `Resend ${plural(unsent, "dead letter")}`) : nothing}</p>`
         : nothing}
     </div>
     ${sink.warning ? html`<p class="answer warn">${capital(sink.warning)}</p>` : nothing}

@@ -1,0 +1,114 @@
+"""Decides which phones get an alarm, and words their messages. A phone learns only what its owner's map shows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from itertools import accumulate
+from typing import Final
+
+import msgspec
+
+from actors.web.about import About
+from actors.web.conditions import for_map, result_of, shows_keys
+from actors.web.files import FOLDER
+from actors.web.portal.alarm_log import KEY_CHARACTERS, Result
+from actors.web.push.records import Owner, Phone, PushedAlarm
+from actors.web.users import MAP_CLIENT
+from cluster.client import Notification
+from cluster.config import WebSettings
+from cluster.language.geo import metres_between
+from cluster.readings.reading import ReadingColumns
+from cluster.users.gate import Gate
+from cluster.wire.results import PER_ATTRIBUTE, SCOPE_ATTRIBUTE
+
+PAYLOAD_BYTES: Final = 4096
+"""How much of a result's attributes is stored, to check the owner's permission again before each attempt."""
+TEXT_CHARACTERS: Final = 120
+TAGS_MAX: Final = 100
+"""With these two limits, every message fits into the 4 KB that push services accept."""
+
+
+class Audience:
+    def __init__(self, settings: WebSettings, about: About, gate: Gate) -> None:
+        self._settings = settings
+        self._gate = gate
+        self._quantities = about.quantities
+        self._columns = ReadingColumns(**msgspec.structs.asdict(settings.readings))
+        self._words = {
+            path.stem: msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+            for path in FOLDER.glob("words/*.json")
+        }
+
+    def start_of(self, one: Notification) -> Result | None:
+        """Return what is stored of a result that starts an alarm, or None if it is about a ranking."""
+        if (result := result_of(one)) is None or "since" not in one.attributes:
+            return None
+        result = for_map(result, one, self._columns, self._quantities)
+        station = result.station and result.station[:KEY_CHARACTERS]
+        return result._replace(key=result.key[:KEY_CHARACTERS], station=station, payload=_shortened(one._payload))
+
+    def may_see(self, owner: Owner, start: Result) -> bool:
+        settings = self._settings
+        if settings.conditions is not None and start.condition not in settings.conditions:
+            return False
+        if settings.login == ("none" if owner.user else "required") or self.is_removed(owner):
+            return False
+        permission = self._gate.permission(owner.user or settings.user, owner.guest, MAP_CLIENT)
+        return permission is not None and permission.admits(start.payload)
+
+    def is_removed(self, owner: Owner) -> bool:
+        return self._gate.has_removed(owner.user, owner.identity)
+
+    def selector(self, start: Result, one: Notification) -> Callable[[Phone], bool]:
+        """Return a test of whether a phone has chosen this alarm and may see it."""
+        may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=one._payload)))
+        lat, lon = (one.attributes.get(name) for name in (self._columns.latitude, self._columns.longitude))
+        # Only a station's position is on the map. A few circles would reveal any other, so it must not count.
+        place = None
+        if start.station and isinstance(lat, int | float) and isinstance(lon, int | float):
+            place = (lat, lon) if abs(lat) <= 90 and abs(lon) <= 360 else None
+
+        def selects(phone: Phone) -> bool:
+            station, circle = phone.choice.station, phone.choice.circle
+            if (station is not None and station[:KEY_CHARACTERS] != start.station) or not may_see(phone.owner):
+                return False
+            return circle is None or place is None or metres_between(circle.lat, circle.lon, *place) <= circle.metres
+
+        return selects
+
+    def message(self, phone: Phone, alarms: list[PushedAlarm]) -> dict[str, object]:
+        """Return the message about one alarm, the count of several, or a test for none. See page/push-worker.js."""
+        words = self._words.get(phone.choice.language, self._words["en"])
+        if not alarms:
+            return {"tag": "test", "title": words["push.works"]}
+        if len(alarms) > 1:
+            ended = [one.tag for one in alarms if one.ended_s]
+            title = words["push.many"].format(count=len(alarms), active=len(alarms) - len(ended))
+            return {"tag": f"from-{alarms[0].tag}", "title": title, "closes": ended[:TAGS_MAX]}
+        start, ended_s = alarms[0].start, alarms[0].ended_s
+        subject = start.station or (start.key if shows_keys(self._settings, bool(phone.owner.user)) else "")
+        body = " · ".join(f"{words.get(f'quantity.{name}', name)} {value:g}" for name, value in start.values)
+        if ended_s or start.what == "silent":
+            body = words["push.ended" if ended_s else "push.silent"]
+        return {
+            "tag": alarms[0].tag,
+            "title": ": ".join(filter(None, (start.condition, subject)))[:TEXT_CHARACTERS],
+            "body": body[:TEXT_CHARACTERS],
+            "station": start.station,
+            "time": ended_s or start.at_s,
+            "ended": bool(ended_s),
+        }
+
+
+def _shortened(payload: bytes) -> bytes:
+    """Drop the longest attributes of a large result, but not those that grant access to it."""
+    if len(payload) <= PAYLOAD_BYTES:
+        return payload
+    values = msgspec.msgpack.decode(payload, type=dict[str, msgspec.Raw])
+    sizes = {name: len(name) + len(value) for name, value in values.items()}
+    per = bytes(values.get(PER_ATTRIBUTE, b"")).decode(errors="replace").split("\n")
+    needed = {SCOPE_ATTRIBUTE, PER_ATTRIBUTE, "condition", *per}
+    names = sorted(values, key=lambda name: (name not in needed or sizes[name] > PAYLOAD_BYTES // 4, sizes[name]))
+    totals = accumulate(sizes[name] for name in names)
+    return msgspec.msgpack.encode({name: values[name] for name in names if next(totals) <= PAYLOAD_BYTES})

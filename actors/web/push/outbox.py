@@ -1,0 +1,309 @@
+"""Delivers each alarm to each of its phones, at least once.
+
+A result leaves the durable session as soon as it is stored with its recipients. If it stayed there until all had it,
+one failing phone would hold up the others. Each phone with waiting messages has its own task and failure policy.
+
+An alarm has one record and one message: the end replaces the start, here as on the phone. The end goes to the
+recipients of the start, wherever the station is by then, and has nothing of the reading that caused it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import time
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import count, islice
+
+from yarl import URL
+
+from actors.sinks.alarms import STARTS, alarm_of
+from actors.sinks.consumer import RETRY_S, SKIPPED, DeliveryError, Destination, DestinationGoneError, Progress
+from actors.web.push.audience import Audience
+from actors.web.push.protocol import PushSender
+from actors.web.push.records import NOT_CHOSEN, SENT, WAITING, Phone, PushedAlarm, PushRecords
+from cluster.client import Notification
+from cluster.config.web import PUSH_SINK
+from cluster.errors import RefusedError, RejectedError
+from cluster.failure_policy import FailurePolicy
+from cluster.helpers.turns import Turn, in_turns
+from cluster.quota import Quota, with_reserve
+
+PHONES_MAX = 10_000
+ALARMS_MAX = 10_000
+BURST, BURST_S = 10, 60.0
+"""A phone gets this many messages within this time, and then one with the count of the rest."""
+GIVE_UP_S = 86_400.0
+REQUESTS_MAX = 64
+"""Maximum concurrent first attempts at one host. Retries have as many, so that hanging endpoints delay no others."""
+
+
+@dataclass(slots=True)
+class _Host:
+    """One host of a push service."""
+
+    attempts: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
+    retries: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
+    accepted_s: float = -math.inf
+
+
+@dataclass(slots=True)
+class _Recipient:
+    """A phone and the state of its deliveries. Times are on the monotonic clock."""
+
+    phone: Phone
+    host: _Host
+    waiting: int = 0
+    task: asyncio.Task[None] | None = None
+    failing_s: float | None = None
+    """Since when every attempt has failed."""
+    burst: int = 0
+    burst_ends_s: float = -math.inf
+
+
+class PushOutbox(Destination):
+    """The phones and their waiting messages. Its tasks run in `tasks`."""
+
+    def __init__(
+        self, records: PushRecords, audience: Audience, sender: PushSender, progress: Progress, tasks: asyncio.TaskGroup
+    ) -> None:
+        self.records, self.audience, self.sender = records, audience, sender
+        self._progress = progress
+        self._tasks = tasks
+        self._recipients: dict[str, _Recipient] = {}  # by endpoint
+        self._taken = bytearray(with_reserve(PHONES_MAX))  # 1 for each place that a phone has
+        self._quota = Quota(PHONES_MAX)
+        self._networks: Counter[str] = Counter()  # of the phones without a login
+        self._hosts: defaultdict[str | None, _Host] = defaultdict(_Host)
+        self._alarms: dict[str, PushedAlarm] = {}  # by tag, oldest first
+        self._serials = count(1)
+        self._turn, self._adding = Turn(), asyncio.Lock()
+        self._full_s: float | None = None
+        """Since when the cluster has had no space for the records, on the monotonic clock."""
+
+    async def load(self) -> None:
+        phones, alarms = await self.records.load(Phone), await self.records.load(PushedAlarm)
+        self._serials = count(max([0, *(one.serial for one in phones), *(one.serial for one in alarms)]) + 1)
+        by_place = {one.place: self._add_phone(one) async for one in in_turns(phones)}
+        async for alarm in in_turns(alarms):
+            self._alarms[alarm.tag], place = alarm, -1
+            while (place := alarm.states.find(WAITING, place + 1)) >= 0:
+                if place in by_place and alarm.state_of(by_place[place].phone):
+                    by_place[place].waiting += 1
+                else:
+                    self._settle(alarm, place, NOT_CHOSEN)
+        async for one in in_turns(by_place.values()):
+            self._wake(one)
+
+    async def save(self) -> None:
+        """Store the changes. If the cluster has no space, the alarms are still sent, and the health verdict fails."""
+        try:
+            await self.records.save()
+            self._full_s = None
+        except RejectedError as error:
+            self._full_s = self._full_s or time.monotonic()
+            self._progress.record_failure(f"sink {PUSH_SINK}", f"a restart would lose the waiting messages: {error}")
+
+    def report(self) -> dict[str, float]:
+        """Return the counts, and for how long a failing host has accepted no message for any phone."""
+        now_s, recipients = time.monotonic(), self._recipients.values()
+        stalls = (now_s - one.failing_s for one in recipients if one.failing_s and one.failing_s > one.host.accepted_s)
+        waiting = sum(one.waiting for one in recipients)
+        return {
+            "phones": len(recipients),
+            "waiting_messages": waiting,
+            "stalled_s": max([now_s - (self._full_s or now_s), *stalls]),
+        }
+
+    # Phones
+
+    def find(self, endpoint: str) -> Phone | None:
+        return self._recipients[endpoint].phone if endpoint in self._recipients else None
+
+    def check_space(self, phone: Phone, per_network: int) -> None:
+        """Raise RefusedError unless a new phone is within the share of its user or its address."""
+        user = phone.owner.user
+        if (not user and self._networks[phone.network] >= per_network) or not self._quota.take(user):
+            raise RefusedError("the limit of phones is reached, in total or for this address", code="limit")
+        self._quota.release(user)
+
+    def put(self, phone: Phone, per_network: int) -> None:
+        """Add a phone or change its choice. Raises RefusedError."""
+        known = self.find(phone.address.endpoint)
+        if known is None or (known.owner, known.address) != (phone.owner, phone.address):
+            self.check_space(phone, per_network)
+            self.delete(phone.address.endpoint)
+            phone.place, phone.serial = self._taken.index(0), next(self._serials)
+            known = self._add_phone(phone).phone
+        elif known.choice == phone.choice:
+            return
+        known.choice = phone.choice
+        self.records.unsaved[Phone][known.place] = known
+
+    def delete(self, endpoint: str) -> None:
+        if (one := self._recipients.pop(endpoint, None)) is None:
+            return
+        for alarm in self._waiting_for(one):
+            self._finish(one, alarm, NOT_CHOSEN)
+        if one.task is not None:
+            one.task.cancel()
+        self._count(one.phone, -1)
+        self.records.unsaved[Phone][one.phone.place] = None
+
+    def delete_orphans(self) -> None:
+        for endpoint in [key for key, one in self._recipients.items() if self.audience.is_removed(one.phone.owner)]:
+            self.delete(endpoint)
+
+    def _add_phone(self, phone: Phone) -> _Recipient:
+        self.delete(endpoint := phone.address.endpoint)  # a crash can leave the record of a previous owner
+        self._count(phone, 1)
+        return self._recipients.setdefault(endpoint, _Recipient(phone, self._hosts[URL(endpoint).host]))
+
+    def _count(self, phone: Phone, change: int) -> None:
+        self._taken[phone.place] += change
+        self._quota.release(phone.owner.user, -change)
+        self._networks[phone.network] += 0 if phone.owner.user else change
+        if not self._networks[phone.network]:
+            del self._networks[phone.network]
+
+    # Alarms
+
+    def order_key(self, notification: Notification) -> object:
+        return alarm_of(notification)
+
+    async def write(self, batch: Sequence[Notification]) -> int:
+        (one,) = batch
+        if (name := alarm_of(one)) is None:
+            return SKIPPED
+        async with self._adding:
+            self.records.verify()
+            is_added = await self._add(self.records.digest(name), one)
+        if is_added and self._full_s is None:
+            await self.save()
+        return 1 if is_added else SKIPPED
+
+    async def _add(self, tag: str, result: Notification) -> bool:
+        """Queue the message about a result, and return whether any phone is concerned."""
+        former, is_start = self._alarms.get(tag), result.what in STARTS
+        active = former.start if former and not former.ended_s else None
+        start = self.audience.start_of(result) if is_start else active
+        if start is None or (is_start and active and active.occurrence == start.occurrence):
+            return False
+        selects = self.audience.selector(start, result) if is_start else lambda _: False
+        # A phone that shows the former message, or has yet to get it, needs the one that replaces it.
+        carried, chosen = (WAITING, SENT) if active else (WAITING,), []
+        async for one in in_turns(list(self._recipients.values())):
+            if selects(one.phone) or (former and former.state_of(one.phone) in carried):
+                chosen.append(one)
+        # Nothing is awaited from here until the new record has replaced the former one.
+        chosen = [one for one in chosen if self._recipients.get(one.phone.address.endpoint) is one]
+        self._discard(tag)
+        if not chosen:
+            return former is not None
+        if len(self._alarms) >= ALARMS_MAX:
+            sent = (key for key, alarm in self._alarms.items() if WAITING not in alarm.states)
+            self._discard(next(sent, next(iter(self._alarms))))
+            self._record_loss(f"over {ALARMS_MAX:,} alarms are active or waiting; the phones get no more news of one")
+        states = bytearray(max(one.phone.place for one in chosen) + 1)
+        for one in chosen:
+            states[one.phone.place] = WAITING
+            one.waiting += 1
+        alarm = PushedAlarm(tag, start, None if is_start else result.at, states, next(self._serials))
+        self._alarms[tag] = self.records.unsaved[PushedAlarm][tag] = alarm
+        async for one in in_turns(chosen):
+            self._wake(one)
+        return True
+
+    def _discard(self, tag: str) -> None:
+        if alarm := self._alarms.pop(tag, None):
+            self.records.unsaved[PushedAlarm][tag] = None
+            for one in self._recipients.values() if WAITING in alarm.states else ():
+                one.waiting -= alarm.state_of(one.phone) == WAITING
+
+    def _waiting_for(self, one: _Recipient) -> list[PushedAlarm]:
+        """Return a phone's waiting alarms, oldest first. They are usually the newest, so the search starts there."""
+        found = (alarm for alarm in reversed(self._alarms.values()) if alarm.state_of(one.phone) == WAITING)
+        return list(islice(found, one.waiting))[::-1]
+
+    def _finish(self, one: _Recipient, alarm: PushedAlarm, state: int) -> None:
+        if self._alarms.get(alarm.tag) is alarm:  # otherwise it was replaced during the request
+            one.waiting -= 1
+            self._settle(alarm, one.phone.place, state)
+
+    def _settle(self, alarm: PushedAlarm, place: int, state: int) -> None:
+        alarm.states[place] = state
+        self.records.unsaved[PushedAlarm][alarm.tag] = alarm
+        if alarm.ended_s and WAITING not in alarm.states:
+            self._discard(alarm.tag)
+
+    def _record_loss(self, reason: str, messages: int = 1) -> None:
+        self._progress.dropped += messages
+        self._progress.last_loss = time.time()
+        self._progress.record_failure(f"sink {PUSH_SINK}", reason)
+
+    # Delivery
+
+    def _wake(self, one: _Recipient) -> None:
+        if one.waiting and one.task is None:
+            one.task = self._tasks.create_task(self._drain(one))
+
+    async def _drain(self, one: _Recipient) -> None:
+        policy = FailurePolicy(1, RETRY_S, random.random, GIVE_UP_S)
+        if time.monotonic() >= one.burst_ends_s:
+            one.burst = 0
+        while one.waiting:
+            if one.burst >= BURST:
+                await asyncio.sleep(max(0, one.burst_ends_s - time.monotonic()))
+            async with one.host.retries if one.failing_s else one.host.attempts:
+                await self._turn.wait()
+                delay_s = await self._attempt(one, policy)
+            await asyncio.sleep(delay_s)
+        one.task = one.failing_s = None
+
+    async def _attempt(self, one: _Recipient, policy: FailurePolicy) -> float:
+        """Send a phone's next message, and return the delay before the following attempt."""
+        phone, alarms = one.phone, []
+        for alarm in self._waiting_for(one):
+            if not self.audience.may_see(phone.owner, alarm.start):
+                self._finish(one, alarm, NOT_CHOSEN)
+                self._progress.skipped += 1
+                continue
+            alarms.append(alarm)
+            if one.burst < BURST:
+                break
+        if not alarms:
+            return 0.0
+        try:
+            await self.sender.post(phone.address, self.audience.message(phone, alarms))
+        except DestinationGoneError:
+            self.delete(phone.address.endpoint)
+            return 0.0
+        except DeliveryError as error:
+            now_s = time.monotonic()
+            one.failing_s = one.failing_s or now_s
+            decision = policy.failed(error.failure, 1, now_s, error.retry_after_s)
+            if not decision.is_dead_letter:
+                self._progress.record_failure(f"sink {PUSH_SINK}", error)
+                return decision.delay_s
+            # Resending a dead letter would notify all phones again, so the loss is only counted.
+            self._record_loss(
+                f"a phone has missed {alarms[0].start.condition} ({alarms[0].start.key}): {error}", len(alarms)
+            )
+            if now_s - one.failing_s >= GIVE_UP_S and one.host.accepted_s > one.failing_s:
+                self._progress.dropped += max(0, one.waiting - len(alarms))
+                self.delete(phone.address.endpoint)  # the service works for others, so this subscription is broken
+                return 0.0
+        else:
+            policy.accepted(1)
+            one.host.accepted_s, one.failing_s = time.monotonic(), None
+            if one.host.accepted_s >= one.burst_ends_s:
+                one.burst, one.burst_ends_s = 0, one.host.accepted_s + BURST_S
+            one.burst += 1
+            self._progress.delivered += 1
+            self._progress.last_success = time.time()
+        for alarm in alarms:
+            self._finish(one, alarm, SENT)
+        return 0.0

@@ -1,0 +1,153 @@
+"""The requests with which a browser registers for alarms, and the files that make the map installable.
+
+    GET /push         {"key": the server's public key}
+    PUT /push         {"address": PushAddress, "choice": Choice, "user": NAME | null, "test": false}
+    DELETE /push      {"address": PushAddress}
+
+A phone is stored only after its push service has accepted a first message, so invented endpoints take no space. The
+secret `auth` proves that a later request comes from the same browser, also after its session has expired.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import time
+from collections import Counter
+from collections.abc import AsyncIterator
+
+import msgspec
+from aiohttp import web
+
+from actors.sinks.consumer import DeliveryError, DestinationGoneError
+from actors.web.guard import visitor_address
+from actors.web.push.outbox import PushOutbox
+from actors.web.push.protocol import PushAddress
+from actors.web.push.records import Choice, Owner, Phone
+from actors.web.push.runner import PushRunner
+from actors.web.site import Site
+from actors.web.visitors import VISITORS, json_response, refusal
+from cluster.config.web import WebPush
+from cluster.errors import KittiwakeError, RefusedError
+from cluster.quota import Quota
+
+PUSH = web.AppKey("push", PushRunner)
+PER_MINUTE = 20_000
+"""Maximum registrations, changes and tests in a minute. One address may make `web.viewers_per_address` of them."""
+TESTS_MAX = 256
+"""Maximum test messages in flight."""
+
+log = logging.getLogger("kittiwake.web")
+
+
+class _Registration(msgspec.Struct, forbid_unknown_fields=True):
+    address: PushAddress
+    choice: Choice = Choice()
+    user: str | None = None
+    """The user whom the page shows. If the session has ended, the phone must not silently become anonymous."""
+    test: bool = False
+
+
+def install(app: web.Application, site: Site, settings: WebPush) -> None:
+    runner = app[PUSH] = PushRunner(site, settings, app[VISITORS].about, app[VISITORS].users)
+    routes = _Routes(site, runner)
+
+    async def running(_: web.Application) -> AsyncIterator[None]:
+        task = asyncio.create_task(runner.run())
+        yield
+        task.cancel()
+        await asyncio.wait([task])
+
+    app.cleanup_ctx.append(running)
+    app.router.add_get("/manifest.json", routes.manifest)
+    app.router.add_get("/push-worker.js", routes.worker)
+    app.router.add_get("/push", routes.key)
+    app.router.add_put("/push", routes.change)
+    app.router.add_delete("/push", routes.change)
+
+
+class _Routes:
+    def __init__(self, site: Site, runner: PushRunner) -> None:
+        self._files, self._settings = site.files, site.config.web
+        self._runner = runner
+        self._tests, self._minute, self._logged = Quota(TESTS_MAX), 0.0, 0.0
+        self._requests, self._addresses = Quota(PER_MINUTE), Counter[str]()
+
+    async def manifest(self, _: web.Request) -> web.Response:
+        icon = {"src": f"{self._files.digest}/icon.svg", "sizes": "any", "type": "image/svg+xml"}
+        name = self._settings.title or "Kittiwake"
+        return json_response({"name": name, "start_url": ".", "display": "standalone", "icons": [icon]})
+
+    async def worker(self, request: web.Request) -> web.Response:
+        return self._files.page(request, "push-worker.js")  # its URL must stay the same after an upgrade
+
+    async def key(self, _: web.Request) -> web.Response:
+        return json_response({"key": self._outbox().sender.public_key})
+
+    async def change(self, request: web.Request) -> web.Response:
+        try:
+            given = msgspec.json.decode(await request.read(), type=_Registration)
+            outbox = self._outbox()
+            known = outbox.find(given.address.endpoint)
+            if known is not None and not hmac.compare_digest(known.address.auth, given.address.auth):
+                raise refusal(web.HTTPForbidden, "this endpoint is registered with other keys", "gone")
+            if request.method == "DELETE":
+                outbox.delete(given.address.endpoint)
+                await outbox.records.save()
+            else:
+                await self._register(request, outbox, given, known)
+        except (msgspec.DecodeError, ValueError) as error:
+            raise refusal(web.HTTPBadRequest, str(error), "malformed") from error
+        except DestinationGoneError as error:
+            raise refusal(web.HTTPGone, str(error), "gone") from error
+        except KittiwakeError as error:
+            if self._logged != self._minute:  # visitors must not flood the log
+                self._logged = self._minute
+                log.warning("a phone cannot register for alarms: %.300r", str(error))
+            if isinstance(error, DeliveryError):
+                raise refusal(
+                    web.HTTPBadGateway, "the push service is not allowed, or has failed", "service"
+                ) from error
+            if isinstance(error, RefusedError) and error.code == "limit":
+                raise refusal(web.HTTPTooManyRequests, str(error), "limit") from error
+            raise refusal(web.HTTPServiceUnavailable, "the cluster cannot store this now", "unavailable") from error
+        return json_response({})
+
+    async def _register(
+        self, request: web.Request, outbox: PushOutbox, given: _Registration, known: Phone | None
+    ) -> None:
+        session, most = await request.app[VISITORS].admit(request), self._settings.viewers_per_address
+        owner = Owner(session.user, session.login.permission.identity, session.login.guest) if session else Owner()
+        if owner.user != (given.user or ""):
+            raise refusal(web.HTTPForbidden, "the login has changed; log in again", "login")
+        phone = Phone(
+            given.address, owner, given.choice, outbox.records.digest(visitor_address(request, self._settings))
+        )
+        if self._minute != (minute := time.time() // 60):
+            self._minute, self._requests, self._addresses = minute, Quota(PER_MINUTE), Counter()
+        if self._addresses[phone.network] >= most or not self._requests.take(owner.user):
+            raise RefusedError("too many requests; try again in a minute", code="limit")
+        self._addresses[phone.network] += 1
+        if known is None:
+            outbox.check_space(phone, most)
+        if given.test or known is None or known.address != phone.address:
+            if not self._tests.take(owner.user):
+                raise RefusedError("too many requests; try again in a minute", code="limit")
+            try:
+                await outbox.sender.post(phone.address, outbox.audience.message(phone, []))
+            finally:
+                self._tests.release(owner.user)
+        outbox.put(phone, most)
+        try:
+            await outbox.records.save()
+        except KittiwakeError:
+            if known is None:  # the page will show that alarms are off
+                outbox.delete(phone.address.endpoint)
+            raise
+
+    def _outbox(self) -> PushOutbox:
+        if self._runner.outbox is None:
+            reason = "the cluster is unavailable, or another web server sends the alarms"
+            raise refusal(web.HTTPServiceUnavailable, reason, "unavailable")
+        return self._runner.outbox

@@ -1,0 +1,141 @@
+"""Feeds the outbox from a durable session, starts again after any failure, and reports to the coordinator.
+
+The server that holds the session is the only one that writes the records. After a reconnection, another server may
+have held it meanwhile, so the records are loaded again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+import time
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from actors.admin_client import open_admin
+from actors.connecting import internal_client
+from actors.sinks.alarms import AlarmSource
+from actors.sinks.consumer import MAX_DELIVER, Consumer, Progress
+from actors.sinks.muting import MutingDestination
+from actors.storage.ngsi_key import ngsi_key
+from actors.web.about import About
+from actors.web.conditions import results_filter
+from actors.web.push.audience import Audience
+from actors.web.push.outbox import PushOutbox
+from actors.web.push.protocol import PushSender
+from actors.web.push.records import PushRecords
+from actors.web.site import Site
+from actors.web.users import KnownUsers
+from cluster.client import Client
+from cluster.config.sinks import Sink
+from cluster.config.web import PUSH_CLIENT_ID, PUSH_SINK, WebPush
+from cluster.errors import KittiwakeError, SessionError
+
+TICK_S = 1.0
+"""Interval for storing which messages are sent, reading the users, reporting, and starting again."""
+WINDOW = 256
+
+log = logging.getLogger("kittiwake")
+
+
+class PushRunner:
+    def __init__(self, site: Site, settings: WebPush, about: About, users: KnownUsers) -> None:
+        self.outbox: PushOutbox | None = None
+        """None while this server does not send."""
+        self._site, self._config, self._settings = site, site.config, settings
+        self._about = about
+        self._users = users
+        self._progress, self._reading = Progress(), Progress()  # of the messages, and of the session's results
+        self._worked_s = time.monotonic()
+        self._held = 0
+        self._record_failure = partial(self._progress.record_failure, f"sink {PUSH_SINK}")
+
+    def report(self) -> dict[str, Any]:
+        """Return the row for `kittiwake sink list`, the metrics and the health verdict."""
+        row, reading = msgspec.structs.asdict(self._progress), self._reading
+        if self.outbox is None:
+            row |= {"state": "failed", "stalled_s": time.monotonic() - self._worked_s}
+        else:
+            row |= self.outbox.report()
+            row["state"] = "retrying" if row["stalled_s"] else "running"
+            row["stalled_s"] = max(row["stalled_s"], reading.stalled_s)
+        row |= {name: row[name] + getattr(reading, name) for name in ("dropped", "dead_letters", "skipped")}
+        if last_loss := max(row["last_loss"] or 0, reading.last_loss or 0):
+            row |= {"last_loss": last_loss, "last_loss_s": max(0.0, time.time() - last_loss)}
+        return row | {"held": self._held, "lag_s": reading.lag_s, "error": row["error"] or reading.error}
+
+    async def run(self) -> None:
+        """Send alarms until cancelled."""
+        config, task = self._config, asyncio.current_task()
+        options: dict[str, Any] = {"durable": True, "manual_ack": True, "max_deliver": MAX_DELIVER}
+        options |= {"client_id": PUSH_CLIENT_ID, "expires": config.durable.expires_s_max, "receive_window": WINDOW}
+        while task and not task.cancelling():  # a TaskGroup swallows a cancellation that coincides with an error
+            await asyncio.sleep(TICK_S * bool(self._progress.failures))
+            try:
+                while not self._site.is_main and await self._is_taken():
+                    await asyncio.sleep(5 * TICK_S)
+                async with internal_client(config, "", **options) as client:
+                    await self._serve(client)
+            except Exception as caught:  # the map must outlive any failure here
+                error = caught.exceptions[0] if isinstance(caught, ExceptionGroup) else caught
+                if not isinstance(error, KittiwakeError):
+                    log.exception("sink %s has failed", PUSH_SINK)
+                self._record_failure(error)
+                with contextlib.suppress(KittiwakeError):
+                    await (await asyncio.to_thread(open_admin, config))._report_push(self.report())
+
+    async def _is_taken(self) -> bool:
+        admin = await asyncio.to_thread(open_admin, self._config)
+        return any(one["connected"] for one in (await admin.clients(PUSH_CLIENT_ID))["clients"])
+
+    async def _serve(self, client: Client) -> None:
+        def verify() -> None:
+            if client.closed or client.reconnections:
+                raise SessionError("the connection to the cluster was interrupted")
+
+        held = [await client.take_up(number) for number in client.held]
+        subscription = held[0] if held else await client.subscribe(results_filter(), policy="drop_oldest", wakes=False)
+        config, secret, gate = self._config, await ngsi_key(self._config), await self._users.gate()
+        if self._users.are_unknown:  # nobody would be permitted, and the waiting alarms would be discarded
+            raise KittiwakeError("the users cannot be read")
+        records, sender = PushRecords(config, secret, verify), PushSender(self._settings, secret)
+        source = AlarmSource(
+            config, Sink(filter="condition is string"), lambda: internal_client(config, f"push-{secrets.token_hex(4)}")
+        )
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                outbox = PushOutbox(records, Audience(config.web, self._about, gate), sender, self._progress, tasks)
+                muting = MutingDestination(PUSH_CLIENT_ID, outbox, source, self._record_failure, ignores_mutes=False)
+                await muting.load()
+                await outbox.load()
+                consumer = Consumer(f"sink {PUSH_SINK}", client, muting, self._reading)
+                tasks.create_task(consumer.run())
+                tasks.create_task(
+                    muting.keep_releasing(consumer, partial(consumer.catch_up, subscription, lambda: False))
+                )
+                tasks.create_task(self._follow_users(outbox))
+                self.outbox = outbox
+                while True:
+                    consumer.refresh()
+                    if self._reading.last_loss:
+                        source.expect_missing_ends()
+                    self._held = len(muting.held)
+                    with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
+                        await (await source.admin())._report_push(self.report())
+                    await asyncio.sleep(TICK_S)
+                    await outbox.save()
+                    self._worked_s = time.monotonic()
+        finally:
+            self.outbox = None
+            await sender.close()
+
+    async def _follow_users(self, outbox: PushOutbox) -> None:
+        version = None
+        while True:
+            if version != (version := (await self._users.gate()).version):
+                outbox.delete_orphans()
+            await asyncio.sleep(TICK_S)
