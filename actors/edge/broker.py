@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from actors.admin_client import admin_of
 from actors.edge.supervisor import LoopSupervisor
 from actors.runtime.shell import Shell
-from actors.runtime.start import start_coordinator
+from actors.runtime.start import close_clients, start_coordinator
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.obstacles import check_start
 from actors.startup.run_files import RunFile, mark_ending, remove_run_file, write_run_file
@@ -34,7 +34,6 @@ from cluster.config.changes import with_changes
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.index import warm
-from cluster.messages import COORDINATOR_PEER, Drain, Received
 from cluster.metrics.series import Series
 from cluster.readings.devices import with_devices
 from cluster.users.secrets import internal_secret
@@ -138,9 +137,7 @@ class SingleProcessBroker:
 
     async def _stop(self) -> None:
         """Let the connection points notify their clients of the shutdown, then stop the slices and the coordinator."""
-        self.coordinator.stop()
-        for shell in self.supervisor.connection_points:  # not by a lane, whose acknowledgement would take 200 ms
-            shell.dispatch(Received(COORDINATOR_PEER, Drain()))
+        await close_clients(self.coordinator, self._shell)
         await self.supervisor.close()
         await self._shell.stop()
 

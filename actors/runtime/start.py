@@ -77,6 +77,7 @@ if TYPE_CHECKING:
     from cluster.coordinator.machine import Coordinator
 
 SLOTS = 2047
+CLOSING_S = 3.0
 
 
 UNTIMED = frozenset({Drained, SessionOpened, SessionClosed, FindHome, TakeoverBarrier})
@@ -127,6 +128,14 @@ class Clocked:
             return self._machine.handle(event)
         self._now_ms = now_ms
         return [*self._machine.handle(Tick(now_ms)), *self._machine.handle(event)]
+
+
+async def close_clients(coordinator: Coordinator, shell: Shell) -> None:
+    """Begin the cluster's shutdown, and wait until the connection points may be stopped, or for CLOSING_S."""
+    shell.perform(coordinator.stop())
+    deadline = time.monotonic() + CLOSING_S
+    while not (coordinator.has_closed_clients or shell.is_stopped) and time.monotonic() < deadline:
+        await asyncio.sleep(0.005)
 
 
 async def start_coordinator(

@@ -187,8 +187,8 @@ class MqttSettings(Settings, frozen=True):
     keep_alive_s_max: Maximum keep-alive. MQTT 5 clients that request a longer one, or none, are assigned this value.
     null allows any.
     sys_interval_s: Interval between updates of the statistics under `$SYS/broker/`.
-    will_hold_s: How long the will of a device waits if the broker has disconnected the device to move it. The will is
-    dropped if the device returns in that time.
+    will_hold_s: How long the will of a device waits if the broker has disconnected the device to move it, or for a
+    restart. The will is dropped if the device returns in that time. With 0, a clean stop publishes all wills.
     """
 
     enabled: bool = True

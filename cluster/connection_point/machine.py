@@ -225,6 +225,7 @@ class ConnectionPoint:
                 parts.session_sender.restore()
                 parts.session_receiver.restore()
                 parts.validity.restore(memory, now_us)
+                parts.held_wills.restore(memory)
                 parts.payloads.sparkplug.restore(one.record for one in memory.births)
             case _:
                 pass
@@ -310,6 +311,8 @@ class ConnectionPoint:
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)
+        if self._peer_messages.is_closing:
+            self._peer_messages.report_closed()
 
         # Exit points: send the acknowledgements that were waiting for space in the clients' queues.
         parts.run_tokens.flush()

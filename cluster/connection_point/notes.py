@@ -25,6 +25,8 @@ class DueWill(msgspec.Struct, array_like=True, tag=1):
     guest: GuestLogin | None
     identity: str | None
     """The `Permission.identity` of the session's user; None if the session has never had a user."""
+    is_held: bool = False
+    """Whether the will still waits for its client to return after a restart (`mqtt/held_wills.py`)."""
 
 
 class OlderValues(msgspec.Struct, array_like=True, tag=2):

@@ -267,7 +267,9 @@ class Parts:
             durable_sessions=durable_sessions,
             folds=folds,
         )
-        wills = self.held_wills = HeldWills(config, clock, out, gate, self.detached_publishers, finished)
+        wills = self.held_wills = HeldWills(
+            config, clock, out, gate, self.detached_publishers, finished, journal, mqtt_sessions
+        )
         release = self.release = Release(clock, membership, counters, connections, publication_intake, wills)
         self.session_sender = SessionSender(
             clock=clock,

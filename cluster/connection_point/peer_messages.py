@@ -20,6 +20,7 @@ from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
     CONNECTION_POINT,
+    COORDINATOR_PEER,
     Abort,
     AboutHandover,
     AboutMetrics,
@@ -33,6 +34,7 @@ from cluster.messages import (
     Changed,
     ChangeSessions,
     ClientBegan,
+    ClientsClosed,
     Commit,
     ConditionAnswer,
     CutDone,
@@ -111,6 +113,8 @@ class PeerMessages:
         reload: Callable[[Reload], None],
     ) -> None:
         self._parts = parts
+        self.is_closing = False
+        """Whether the cluster stops, and the coordinator waits for `report_closed`."""
         self._clock = parts.clock
         self._membership = parts.membership
         self._table = parts.table
@@ -164,6 +168,8 @@ class PeerMessages:
             case ClientBegan(client_id):
                 parts.login.began_elsewhere(client_id)
             case Definitions() | StartCondition():
+                if isinstance(message, Definitions):
+                    parts.interest.place(message.definitions)
                 self._conditions.instructed(message)
             case DividePart():
                 if parts.login.takes_durable and not parts.session_sender.underway:
@@ -277,11 +283,21 @@ class PeerMessages:
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
                 parts.journal.tick()  # no other tick may follow
-                parts.held_wills.publish_due(everything=not is_leaving)
+                if not is_leaving:
+                    self.is_closing = True
+                    parts.held_wills.stop(self._table.connections.values())
                 for connection in list(self._table.connections.values()):
                     if is_leaving and connection.is_mqtt:
                         parts.held_wills.hold(connection)
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
+
+    def report_closed(self) -> None:
+        """Let the cluster stop, once the wills and QoS 2 messages in flight are acknowledged, or cannot be."""
+        parts = self._parts
+        is_busy = parts.publication_intake.outcomes.awaited or parts.detached_publishers.in_flight
+        if not is_busy or self._membership.recovering or parts.journal.waits_for:
+            self.is_closing = False
+            self._out.append(Send(COORDINATOR_PEER, ClientsClosed()))
 
     def _answer_operator(self, peer: Peer, message: Message) -> None:
         """Answer an operator's request."""

@@ -71,6 +71,7 @@ from cluster.messages import (
     AskSeen,
     AwaitClient,
     ClientBegan,
+    ClientsClosed,
     ClientsMoved,
     ConditionReport,
     ConditionRequest,
@@ -178,6 +179,7 @@ class Coordinator:
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
+        self.sinks.config = lambda: self.reloads.config
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
         self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate)
@@ -363,6 +365,8 @@ class Coordinator:
             case Emptied(number):
                 self._leavers.emptied(peer, number)
                 self._steps.advance()
+            case ClientsClosed():
+                record.is_closing = False
             case ClientsMoved(number):
                 self._leavers.moved(peer, number)
                 self._steps.advance()
@@ -380,7 +384,14 @@ class Coordinator:
     def stop(self) -> list[Instruction]:
         """Return the shutdown instructions, which make the connection points disconnect their clients."""
         self._shared.state = State.STOPPING
-        return [Send(peer, Drain()) for peer in sorted(self._shared.records) if peer.layer == CONNECTION_POINT]
+        for peer, record in self._shared.records.items():
+            record.is_closing = peer.layer == CONNECTION_POINT
+        return [Send(peer, Drain()) for peer, record in sorted(self._shared.records.items()) if record.is_closing]
+
+    @property
+    def has_closed_clients(self) -> bool:
+        """Whether every reachable connection point has finished what `stop` has begun."""
+        return not any(one.is_closing and one.connected and one.join for one in self._shared.records.values())
 
     def processes(self) -> list[tuple[Peer, int]]:
         """Return each started broker process with its incarnation (start number), in data-flow order."""

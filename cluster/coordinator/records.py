@@ -39,6 +39,8 @@ class SliceRecord:
     """Whether a client that migrated away still waits for notifications that were routed to this connection point."""
     emptied: bool = False
     """Whether this connection point's last client has left since it was asked to migrate its clients."""
+    is_closing: bool = False
+    """Whether the cluster stops, and this connection point has yet to reply ClientsClosed."""
     left: bool = False
     """Whether this leaving process has delivered all its messages and can be stopped."""
     dead: bool = False

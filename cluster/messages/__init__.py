@@ -61,6 +61,7 @@ from cluster.messages.conditions import (
     RetiredDevice,
     RetireDevice,
     StartCondition,
+    definition_warning,
     restart_warning,
 )
 from cluster.messages.events import (
@@ -184,6 +185,7 @@ from cluster.messages.interest import (
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.messages.membership import (
     AdmitPublishers,
+    ClientsClosed,
     ClientsMoved,
     Drain,
     Emptied,
@@ -388,6 +390,7 @@ __all__ = [
     "ClientPassable",
     "ClientReads",
     "ClientsChosen",
+    "ClientsClosed",
     "ClientsMoved",
     "CloseClient",
     "Commit",
@@ -573,6 +576,7 @@ __all__ = [
     "Witnesses",
     "WritesWait",
     "client_key",
+    "definition_warning",
     "first_number",
     "restart_warning",
     "slot_of",

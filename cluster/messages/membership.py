@@ -124,6 +124,10 @@ class Drain(Message, frozen=True, array_like=True, tag=30, gc=False):
     """Whether only the receiver stops, because its clients have not moved in time. They are expected back."""
 
 
+class ClientsClosed(Message, frozen=True, array_like=True, tag=69, gc=False):
+    """The reply to the whole cluster's Drain: all that the next start needs has been passed to the store."""
+
+
 class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
     """Coordinator to connection points, with a store: the machines to probe when the store does not answer."""
 
@@ -143,6 +147,7 @@ MembershipMessage = (
     | Emptied
     | ClientsMoved
     | Drain
+    | ClientsClosed
     | Witnesses
 )
 

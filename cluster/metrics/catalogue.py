@@ -451,7 +451,7 @@ STATE = (
     ),
     _counter("clients_moved", CONNECTION_POINT, "Sessions moved to another connection point."),
     _counter("clients_disconnected_to_move", CONNECTION_POINT, "MQTT clients that had to reconnect for a move."),
-    _gauge("held_wills", CONNECTION_POINT, "Wills of clean sessions that wait for their moved client's return."),
+    _gauge("held_wills", CONNECTION_POINT, "Wills of clean sessions that wait for their client's return."),
     _gauge("forwarded_clients", CONNECTION_POINT, "Clients connected here whose session is at another slice."),
     _gauge("durable_sessions", CONNECTION_POINT, "Durable sessions, connected or not."),
     _gauge(
@@ -460,6 +460,7 @@ STATE = (
         "Bytes of unacknowledged notifications stored on disk for durable sessions.",
     ),
     _gauge("limit_used_percent", CONNECTION_POINT, "Use of the nearest limit, which `kittiwake status` names from 80."),
+    _gauge("memory_used_percent", CONNECTION_POINT, "Memory use of the whole machine or container, on Linux."),
     _gauge("valid_publications", CONNECTION_POINT, "Valid publications retained for later subscribers."),
     _gauge("valid_full", CONNECTION_POINT, "1 while there is no capacity to retain further topics or keys, else 0."),
     _gauge("valid_bytes", CONNECTION_POINT, "Memory used by valid publications."),

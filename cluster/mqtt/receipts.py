@@ -5,7 +5,8 @@ client retransmits it on a later connection, the first copy may have been lost i
 again with the same instance and sequence, and the cluster deduplicates it.
 
 A duplicate of a retained message would still replace a newer value. So the acknowledgement of a retained message is
-stored too, and later retransmissions get a reply without being published.
+stored too, and later retransmissions get a reply without being published. The connection point does the same for all
+messages of a connection that has ended.
 
 PUBCOMP is sent only after the packet identifier is deleted from disk, since the client may then reuse it.
 """

@@ -233,8 +233,13 @@ class Assembly:
         for lane in [lane for lane in self.lanes if peer in lane]:
             del self.lanes[lane]
 
-    def restart_coordinator(self) -> None:
-        """Restart the coordinator from its saved state, discarding the messages in flight to and from it."""
+    def restart_coordinator(self, *, cold: bool = False) -> None:
+        """Restart the coordinator from its saved state, discarding the messages in flight to and from it.
+
+        With `cold`, all other processes restart too.
+        """
+        for peer in list(self.roles) if cold else ():
+            self.stop(peer, self.incarnations[peer])
         for lane in [lane for lane in self.lanes if COORDINATOR_PEER in lane]:
             del self.lanes[lane]
         self._answers.clear()
@@ -242,9 +247,9 @@ class Assembly:
         self._linked |= {(COORDINATOR_PEER, peer): incarnation for peer, incarnation in self.incarnations.items()}
         for peer in list(self.roles):
             self.feed(peer, LaneDown(COORDINATOR_PEER))
-        self.coordinator = Coordinator(self._config, *self.disk.read(), can_share=self._can_share)
+        self.coordinator = Coordinator(self._config, *self.disk.read(), cold=cold, can_share=self._can_share)
         self._perform_all(COORDINATOR_PEER, self.coordinator.start())
-        for peer in list(self.roles):
+        for peer in () if cold else list(self.roles):
             self.feed(COORDINATOR_PEER, LaneUp(peer))
             self.feed(peer, LaneUp(COORDINATOR_PEER))
             self.see_flushed(peer)

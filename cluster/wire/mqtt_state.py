@@ -24,7 +24,7 @@ class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, omit_default
     checksum: int
     """A checksum of the topic and payload."""
     is_acknowledged: bool = False
-    """Whether the cluster has acknowledged the publication. Recorded only for retained messages."""
+    """Whether the cluster has acknowledged the publication. Recorded if it is retained, or its connection has ended."""
     readings: int = 1
     """How many sequence numbers the message has taken (`split.py`)."""
     home: int | None = None
@@ -75,7 +75,7 @@ class MqttState(msgspec.Struct, array_like=True):
     instance: int | None = None
     """The instance of the session's latest MQTT connection."""
     will_hold_s: int = 0
-    """If the broker has ended that connection to move it: how long the will and the session's expiry wait at least."""
+    """If a move or a stop has ended that connection: how long the will and the session's expiry wait at least."""
 
     def returned(self, instance: int | None) -> None:
         """End the hold. The will is dropped, unless its own connection continues."""

@@ -44,6 +44,16 @@ groups:
           description: >-
             At 100 %, it refuses clients, retained messages or rule keys, or drops notifications. `kittiwake status`
             names the setting.
+      # The threshold is that of the warning in `kittiwake status`. The delay is short, because a kill gives no notice.
+      - alert: KittiwakeMemoryNearlyFull
+        expr: kittiwake_memory_used_percent >= 80
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the machine or container of connection point {{ $labels.slot }} uses {{ $value }} % of its memory"
+          description: >-
+            At 100 %, the kernel kills a process or the whole container. Add memory, or lower durable.total_bytes,
+            durable.session_bytes, folding.bytes and valid.bytes.
 
   - name: kittiwake-objectives
     rules:

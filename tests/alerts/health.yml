@@ -33,3 +33,14 @@ tests:
       - expr: 'count by (alertname, slot) (ALERTS{alertstate="firing"})'
         eval_time: 12m
         exp_samples: [{labels: '{alertname="KittiwakeNearLimit", slot="0"}', value: 1}]
+
+  - name: the memory is nearly full
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_memory_used_percent{slot="0"}', values: '80x15'}
+      - {series: 'kittiwake_memory_used_percent{slot="1"}', values: '79x15'}
+    promql_expr_test:
+      - expr: 'count by (alertname, slot) (ALERTS{alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="KittiwakeMemoryNearlyFull", slot="0"}', value: 1}]

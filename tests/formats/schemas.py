@@ -43,6 +43,7 @@ from cluster.spark.pipeline import columns
 from cluster.spark.pipeline import state as pipeline
 from cluster.uplink.dating import Times
 from cluster.uplink.store import Entry, Numbered, State
+from cluster.uplink.summaries import Page
 from cluster.users.document import UsersDocument
 
 RECORDED = Path(__file__).with_name("recorded")
@@ -130,6 +131,7 @@ def formats():
     coordinator, sessions, outbox = (describe_tables(":memory:", script) for script in scripts)
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=State, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
+    outbox += describe_types(summaries=Page)
     sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
     sessions += describe_types(birth=SavedBirth, cut=Cut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
@@ -150,7 +152,7 @@ def formats():
         Format("coordinator", store.FORMAT, coordinator),
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
-        Format("notes", 2, describe_types(will=DueWill, older=OlderValues)),
+        Format("notes", 3, describe_types(will=DueWill, older=OlderValues)),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

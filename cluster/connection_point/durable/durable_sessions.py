@@ -21,7 +21,6 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
-from cluster.connection_point.notes import DueWill, stored_notes
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import NO_OUTBOX, Refusal, Session
@@ -98,7 +97,6 @@ class DurableSessions:
     def restore(self, recovered: Recovered) -> None:
         for publisher, instance, sequence in recovered.took:
             self._watermarks.raise_to((publisher, instance), sequence)
-        self._table.due_wills |= stored_notes(recovered, DueWill)
         for durable in self._resident_sessions.restore(recovered):
             session = self.detached(durable, Peer(ACCESS_POINT, 0))
             for number, held in durable.subscriptions.items():
@@ -198,6 +196,9 @@ class DurableSessions:
         session.connection = None
         session.greeting = None
         self._changes.update_groups(session)
+        if durable.mqtt is not None and durable.mqtt.received:
+            confirm = self._mqtt_sessions.confirmation(session, durable.mqtt)
+            self._publication_intake.outcomes.when_acknowledged(session, confirm)
         self._publication_intake.end(session)
         durable.detach(self._clock.now_ms or None)  # the time is unknown before the first tick
         self.deadlines.watch(durable)

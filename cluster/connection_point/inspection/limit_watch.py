@@ -30,7 +30,7 @@ class LimitWatch:
         self._parts = parts
         self.queues: dict[DurableSession, None] = {}
         """The durable sessions to check next."""
-        self.gauges = {"limit_used_percent": 0}
+        self.gauges = {"limit_used_percent": 0, "memory_used_percent": 0}
         self._logged_ms: dict[tuple[str, bool, bool], int] = {}
         """When each warning was last logged, by `LimitUse.kind` and by whether the limit was reached."""
         self._counts: dict[str, int] = {}
@@ -51,7 +51,8 @@ class LimitWatch:
         has_dropped = self._has_risen("dropped", self._parts.counters["dropped_quota"])
         uses = [*self._pools(has_dropped), *self._queues(has_dropped), *self._rules()]
         self.gauges = {
-            "limit_used_percent": max([use.percent for use in uses if use.setting != MEMORY])
+            "limit_used_percent": max([use.percent for use in uses if use.setting != MEMORY]),
+            "memory_used_percent": int(100 * self._memory),
         } | self._quota_gauges()
         if self._parts.connections.possible:
             self.gauges["connections_possible"] = self._parts.connections.possible

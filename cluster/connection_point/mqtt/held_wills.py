@@ -1,16 +1,24 @@
-"""Holds back the will of a client that the broker has disconnected in order to move it.
+"""Holds back the will of a client that the broker has disconnected in order to move it, or to stop.
 
 The will is dropped if the client returns to any connection point within `mqtt.will_hold_s`. A persistent session stores
 the hold with its will (`mqtt_sessions.py`). A clean session's will stays in memory here, as it did while the client was
 connected, and the coordinator reports the client's return.
+
+Every clean stop counts as part of a restart. A signal does not say which it is, and no subscriber could receive
+a will before the next start anyway. The stop stores the clean sessions' wills as notes (`notes.py`). Their hold begins
+when the cluster serves again, and once more after a crash.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterable
 
 from cluster.config import Config
+from cluster.connection_point.journal import Journal, Recovered
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.notes import DueWill, remove_note, save_note, stored_notes
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
@@ -38,7 +46,13 @@ class HeldWills:
         gate: Gate,
         publishers: DetachedPublishers,
         finished: FinishedPublishers,
+        journal: Journal,
+        sessions: MqttSessions,
     ) -> None:
+        self._journal = journal
+        self._sessions = sessions
+        self._is_stopping = False
+        self._serving_ms = 0
         self._settings = config.mqtt
         self._clock = clock
         self._out = out
@@ -46,8 +60,8 @@ class HeldWills:
         self._publishers = publishers
         self._finished = finished
         self._quiet_until_ms = 0
-        self.held: OrderedDict[str, tuple[int, LoggedIn, DetachedPublication]] = OrderedDict()
-        """By client id, oldest first: since when, the login, and the will."""
+        self.held: OrderedDict[str, tuple[int, LoggedIn | DueWill, DetachedPublication]] = OrderedDict()
+        """By client id, oldest first: since when, the login or else the stored note, and the will."""
 
     @property
     def is_busy(self) -> bool:
@@ -67,9 +81,51 @@ class HeldWills:
         for frame in protocol.login.will_frames():
             assert isinstance(frame, PublishAgain), "a will is a detached publication"
             login = connection.login or LoggedIn(connection.permission, connection.client_id)
-            self.held.pop(connection.client_id, None)
+            self._drop(connection.client_id)
             self.held[connection.client_id] = self._clock.now_ms, login, frame.publication
             self._out.append(Send(COORDINATOR_PEER, AwaitClient(connection.client_id, frame.publication.instance)))
+            if self._is_stopping:
+                self._store(connection.client_id)
+
+    def stop(self, connections: Iterable[Connection]) -> None:
+        """Store the wills of these connections, and those that are held already, for the next start."""
+        if not self._settings.will_hold_s:
+            self.publish_due()
+            return
+        self._is_stopping = True
+        for client_id in list(self.held):
+            self._store(client_id)
+        for connection in connections:
+            durable = None if connection.session is None else connection.session.durable
+            # A session without a will needs no write.
+            if connection.is_mqtt and (durable is None or (durable.mqtt is not None and durable.mqtt.will is not None)):
+                self.hold(connection)
+
+    def _store(self, client_id: str) -> None:
+        since_ms, login, will = self.held[client_id]
+        if isinstance(login, LoggedIn) and (permission := self._permission(login)) is not None:
+            note = DueWill(will, 0, login.guest, permission.identity if permission.user else None, is_held=True)
+            self.held[client_id] = since_ms, note, will
+            self._journal.write(save_note((client_id, will.instance, will.sequence), note))
+
+    def restore(self, recovered: Recovered) -> None:
+        """Load the stored wills, and pass on those that were already due."""
+        for about, note in stored_notes(recovered, DueWill).items():
+            if note.is_held:
+                self._drop(about[0])
+                self.held[about[0]] = 0, note, note.will
+            else:
+                self._sessions.publish_noted(about, note)
+
+    def _drop(self, client_id: str) -> None:
+        if client_id in self.held:
+            _, source, will = self.held.pop(client_id)
+            if isinstance(source, DueWill):
+                self._journal.write(remove_note((client_id, will.instance, will.sequence)))
+
+    def _permission(self, login: LoggedIn) -> Permission | None:
+        permission = self._gate.current(login, self._clock.time_us // 1000)
+        return permission if isinstance(permission, Permission) else None
 
     def report(self) -> None:
         """Repeat the requests to the coordinator, which may have restarted."""
@@ -79,23 +135,29 @@ class HeldWills:
     def returned(self, client_id: str, instance: int) -> None:
         """Drop the will of the connection with this instance."""
         if client_id in self.held and self.held[client_id][2].instance == instance:
-            del self.held[client_id]
+            self._drop(client_id)
 
-    def publish_due(self, *, everything: bool = False) -> None:
+    def publish_due(self) -> None:
         """Publish the wills whose clients have not returned in time."""
-        for _ in range(len(self.held) if everything else min(len(self.held), AT_ONCE)):
-            client_id, (since_ms, login, will) = next(iter(self.held.items()))
-            if not everything and self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s:
+        if self._is_stopping or not self._sessions.is_serving:
+            return
+        self._serving_ms = self._serving_ms or self._clock.now_ms
+        for _ in range(min(len(self.held), AT_ONCE)):
+            client_id, (since_ms, source, will) = next(iter(self.held.items()))
+            since_ms = since_ms or self._serving_ms
+            if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s:
                 self._explain_wait(client_id, since_ms)
                 return
             del self.held[client_id]
             self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, is_over=True)))
-            if isinstance(permission := self._gate.current(login, self._clock.time_us // 1000), Permission):
+            if isinstance(source, DueWill):
+                self._sessions.publish_noted((client_id, will.instance, will.sequence), source)
+            elif (permission := self._permission(source)) is not None:
                 self._publishers.publish(client_id, None, permission, will)
                 self._finished.add((client_id, will.instance))
 
     def _explain_wait(self, client_id: str, since_ms: int) -> None:
         if self._clock.now_ms >= max(since_ms + EXPLAIN_MS, self._quiet_until_ms):
             self._quiet_until_ms = self._clock.now_ms + 3 * EXPLAIN_MS
-            missing = f"{len(self.held):,} of the moved clients, such as {client_id!r}, did not return yet"
+            missing = f"{len(self.held):,} of the disconnected clients, such as {client_id!r}, did not return yet"
             self._out.append(Log(f"{missing}; their wills, and a removal of this slice, wait for mqtt.will_hold_s"))

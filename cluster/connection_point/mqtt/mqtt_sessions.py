@@ -10,7 +10,7 @@ acknowledged. After a crash the will is published again under the same id, so th
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
@@ -29,7 +29,7 @@ from cluster.errors import NotPermittedError
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
-from cluster.wire.mqtt_state import MqttState
+from cluster.wire.mqtt_state import MqttState, ReceivedMessage
 
 TICK_MS = 50
 """A safety margin of one clock tick, added to every will delay.
@@ -68,7 +68,7 @@ class MqttSessions:
         self._journal = journal
         self._publishers = publishers
         self._finished = finished
-        self._is_serving = False
+        self.is_serving = False
         """Whether the cluster has admitted publishers. Wills wait for that."""
 
     def restored(self, durable: DurableSession) -> None:
@@ -79,8 +79,11 @@ class MqttSessions:
 
     def serve(self) -> None:
         """Start publishing wills, now that their permissions can be checked and their receivers are ready."""
-        if not self._is_serving:
-            self._is_serving = True
+        if not self.is_serving:
+            self.is_serving = True
+            for session in self._table.sessions.values():
+                if session.durable is not None and session.durable.will_hold_s:
+                    session.durable.detached_ms = None  # a slow start must not use up the hold
             for about, due in list(self._table.due_wills.items()):
                 self._publish(about, due)
 
@@ -147,8 +150,40 @@ class MqttSessions:
         except NotPermittedError as error:
             self._out.write(session, Refused(frame.request, error.code, str(error), None, None))
         else:
-            done = partial(self._done, connection, frame.request)
-            self._publishers.publish(session.client_id, session.key, session.permission, frame.publication, done)
+            again, state = frame.publication, session.as_durable.mqtt or MqttState()
+            about = again.instance, again.sequence
+            receipts = {key: one for key, one in state.received.items() if (one.instance, one.sequence) == about}
+
+            def done() -> None:
+                self._confirm(session.as_durable, receipts)
+                self._done(connection, frame.request)
+
+            self._publishers.publish(session.client_id, session.key, session.permission, again, done)
+
+    def confirmation(self, session: Session, state: MqttState) -> Callable[[], None]:
+        """Return an action that marks the QoS 2 messages that an ended connection has published as acknowledged.
+
+        Their retransmissions are then only answered. Publishing them again would not do for a shared group, which
+        detects duplicates only in memory, and may choose another member.
+        """
+        own = session.publications
+        receipts = {
+            key: one
+            for key, one in state.received.items()
+            if one.instance == session.instance
+            and one.sequence < (own.next_sequence or 0)
+            and one.sequence not in own.refused.reasons  # the client has yet to learn of the refusal
+        }
+        return partial(self._confirm, session.as_durable, receipts)
+
+    def _confirm(self, durable: DurableSession, receipts: Mapping[int, ReceivedMessage]) -> None:
+        session, state = self._table.sessions.get(durable.number), durable.mqtt
+        if session is None or session.durable is not durable or durable.frozen_to is not None or state is None:
+            return
+        for packet_id, one in receipts.items():
+            if state.received.get(packet_id) == one and not one.is_acknowledged:
+                state.received[packet_id] = replace(one, is_acknowledged=True)
+                durable.save()
 
     def _done(self, connection: Connection, request: int) -> None:
         if connection.session is not None:
@@ -157,7 +192,7 @@ class MqttSessions:
     def publish_will_if_due(self, durable: DurableSession) -> None:
         """Publish a session's will if its client has been offline for the will delay."""
         state = durable.mqtt
-        if state is None or state.will is None or durable.window or not self._is_serving:
+        if state is None or state.will is None or durable.window or not self.is_serving:
             return
         away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
         delay_s = max(state.will_delay_s, state.will_hold_s)
@@ -173,9 +208,13 @@ class MqttSessions:
         durable.save()
         about = session.client_id, will.instance, will.sequence
         due = DueWill(will, session.key, durable.mqtt.guest, durable.identity if durable.is_owned else None)
-        self._table.due_wills[about] = due
         self._journal.write(save_note(about, due))
-        if self._is_serving:
+        self.publish_noted(about, due)
+
+    def publish_noted(self, about: PublicationId, due: DueWill) -> None:
+        """Publish a will that is stored as a note, as soon as the cluster serves, and then delete the note."""
+        self._table.due_wills[about] = due
+        if self.is_serving:
             self._publish(about, due)
 
     def _publish(self, about: PublicationId, due: DueWill) -> None:

@@ -12,7 +12,7 @@ A publication may be acknowledged again after a recovery. Only its first outcome
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import MutableMapping
+from collections.abc import Callable, MutableMapping
 
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.counters import decrement
@@ -29,6 +29,8 @@ class OutcomeCounters:
         """(last acknowledged, last sent, client id) of each disconnected publisher with publications in flight."""
         self.orphaned_clients: Counter[str] = Counter()
         """The number of these publishers, by client id."""
+        self.awaited: dict[int, Callable[[], None]] = {}
+        """For some of these publishers, what to call once all their publications are acknowledged."""
         counters.update(dict.fromkeys((*OUTCOMES, "abandoned"), 0))
 
     @property
@@ -64,6 +66,13 @@ class OutcomeCounters:
             self._orphans[publications.key] = (publications.acknowledged, last, session.client_id)
             self.orphaned_clients[session.client_id] += 1
 
+    def when_acknowledged(self, session: Session, action: Callable[[], None]) -> None:
+        """Call `action` once a disconnected publisher's publications are acknowledged, unless any is abandoned."""
+        if session.publications.key in self._orphans:
+            self.awaited[session.publications.key] = action
+        elif not session.publications.unacknowledged:
+            action()
+
     def is_orphaned(self, publisher: int | None) -> bool:
         """Return whether a publisher has disconnected and still has publications in flight."""
         return publisher in self._orphans
@@ -79,9 +88,12 @@ class OutcomeCounters:
         else:
             del self._orphans[publisher]
             decrement(self.orphaned_clients, client_id)
+            if action := self.awaited.pop(publisher, None):
+                action()
 
     def abandon_orphans(self) -> None:
         """Count the in-flight publications of disconnected publishers as abandoned when a recovery starts."""
         self._counters["abandoned"] += sum(last - acknowledged for acknowledged, last, _ in self._orphans.values())
         self._orphans.clear()
+        self.awaited.clear()
         self.orphaned_clients.clear()

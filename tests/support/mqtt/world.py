@@ -172,6 +172,24 @@ class MqttWorld:
                 client.lose()
         assembly.crash(peer, lambda count: self.rng.randint(0, count))
 
+    def restart(self, *, is_clean=True):
+        """Stop or kill the whole cluster, and start it again. The bytes on their way to the clients are lost."""
+        assembly = self.assembly
+        if is_clean:
+            for instruction in assembly.coordinator.stop():
+                assembly.perform(COORDINATOR_PEER, instruction)
+            deadline_ms = self.now_ms + 3000
+            while not assembly.coordinator.has_closed_clients:
+                assert self.now_ms < deadline_ms, "the stop does not end"
+                self.step()
+            for peer in assembly.unsynced():
+                assembly.sync(peer)
+        for client in self.clients:
+            client.lose()
+        assembly.restart_coordinator(cold=True)
+        while len(assembly.serving) < 2:
+            self.step()
+
     def scale(self, **sizes):
         """Request the given layer sizes, or a random size for a random layer."""
         layer = self.rng.choice(("connection_points", "connection_points", "access_points", "matchers", "exit_points"))

@@ -41,6 +41,7 @@ def test_scarce_memory_is_a_warning() -> None:
     edge.pass_ms(11_000)
     (warning,) = warnings_in({"members": [{"layer": "connection_point", "slot": 0, "counters": edge.machine.gauges()}]})
     assert warning.text.startswith("the memory of the machine or container is 85 % used")
+    assert edge.machine.gauges()["memory_used_percent"] == 85
 
 
 def test_a_filter_outside_the_permission_is_counted() -> None:

@@ -1,0 +1,127 @@
+"""Tests of wills and QoS 2 messages across a clean restart of the simulated cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.config import MqttSettings
+from cluster.connection_point.notes import is_note
+from cluster.messages import ClientBytes
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
+from tests.support.mqtt.scripted import WILL, Scripted
+from tests.support.mqtt.world import KeptClient, MqttWorld
+from tests.support.users.tokens import token
+from tests.unit.mqtt.guest_wills_support import install
+from tests.unit.mqtt.kept_sessions_support import HOUR
+
+HOLD_S = 8
+SESSIONS = {"clean": {}, "persistent": {"clean_start": False, "properties": HOUR}}
+each_session = pytest.mark.parametrize("session", SESSIONS)
+
+
+def started(*clients, hold_s=HOLD_S, seed=0):
+    world = MqttWorld(seed, list(clients), MqttSettings(will_hold_s=hold_s))
+    world.run_until(lambda: len(world.assembly.serving) == 2 and all(one.is_subscribed for one in clients))
+    return world
+
+
+def device(world, name, session, slot=1):
+    return Scripted(world, name, slot, will=Will(f"state/{name}", b"offline", 2, True), **SESSIONS[session])
+
+
+def notes(world):
+    return [row for disk in world.assembly.session_disks.values() for row in disk.read().valid if is_note(row)]
+
+
+INTERRUPTIONS = {
+    "nothing": lambda world: None,
+    "restart": lambda world: world.restart(),
+    "crash of all": lambda world: world.restart(is_clean=False),
+    "crash of the connection point": lambda world: world.crash(world.assembly.connection_points()[1]),
+    "crash of the coordinator": lambda world: world.assembly.restart_coordinator(),
+    "removal": lambda world: world.scale(connection_points=1),
+}
+
+
+@each_session
+@pytest.mark.parametrize("interruption", INTERRUPTIONS)
+def test_only_the_device_that_stays_away_has_a_will(session, interruption):
+    world = started(watcher := KeptClient("watcher", "state/#"))
+    for name in ("brief", "back", "away"):
+        device(world, name, session)
+    world.restart()
+    device(world, "brief", session).say(DisconnectPacket())
+    INTERRUPTIONS[interruption](world)
+    world.run_until(lambda: len(world.assembly.serving) == 2 or interruption == "removal")
+    world.wait(HOLD_S // 2)
+    assert device(world, "back", session, slot=0).came[0].reason == 0
+    assert watcher.got == []
+    world.wait(2 * HOLD_S)
+    assert watcher.got == [("state/away", b"offline")]
+    assert Scripted(world, "late", 0, "state/#").messages() == [("state/away", "offline")]
+    assert notes(world) == []
+
+
+@each_session
+def test_a_will_that_a_move_holds_outlives_the_stop(session):
+    world = started(watcher := KeptClient("watcher", "state/#"))
+    moved = device(world, "away", session)
+    world.scale(connection_points=1)
+    while moved.socket:
+        world.step()
+    world.scale(connection_points=2)
+    world.restart()
+    world.wait(HOLD_S // 2)
+    assert watcher.got == []
+    world.wait(2 * HOLD_S)
+    assert watcher.got == [("state/away", b"offline")]
+
+
+@each_session
+def test_without_a_hold_the_stop_publishes_the_will(session):
+    world = started(hold_s=0)
+    device(world, "lamp", session)
+    world.restart()
+    device(world, "lamp", session)
+    assert Scripted(world, "late", 0, "state/#").messages() == [("state/lamp", "offline")]
+
+
+@pytest.mark.parametrize(("changes", "expected"), [({}, WILL), ({"tokens": None}, [])])
+def test_a_stored_will_needs_its_login_to_be_valid(changes, expected):
+    install(world := started())
+    password = token(sub="ana", role="lamp").encode()
+    Scripted(world, "lamp", username="ana", password=password, will=Will("lamp/state", b"offline"))
+    world.restart()
+    install(world, **changes)
+    watcher = Scripted(world, "watcher", 0, "lamp/#", username="boss", password=b"made")
+    world.wait(2 * HOLD_S)
+    assert (watcher.messages(), notes(world)) == (expected, [])
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_shared_group_gets_each_qos_2_message_once(seed):
+    members = [KeptClient(name, "$share/workers/air/#") for name in "ab"]
+    world = started(sensor := KeptClient("sensor"), *members, seed=seed)
+    sensor.to_publish += (payloads := [b"%02d" % number for number in range(30)])
+    for left in (24, 16, 8):
+        while len(sensor.to_publish) > left:
+            world.step()
+        for _ in range(world.rng.randrange(60)):
+            world.step()
+        world.restart()
+    world.run_until(lambda: not (sensor.to_publish or sensor.sending) and all(one.is_in for one in members))
+    assert sorted(payload for one in members for _, payload in one.got) == payloads
+
+
+@pytest.mark.parametrize("steps", range(0, 40, 8))
+def test_a_retained_qos_2_message_in_flight_is_retained(steps):
+    world, packet = started(), PublishPacket("air/1", b"7", 2, retain=True, packet_id=1)
+    peer, number = Scripted(world, "sensor", **SESSIONS["persistent"]).socket
+    world.assembly.feed(peer, ClientBytes(number, encode(packet, 5), world.assembly.wall_us()))
+    for _ in range(steps):
+        world.step()
+    world.restart()
+    Scripted(world, "sensor", **SESSIONS["persistent"]).say(packet)
+    world.wait(1)
+    assert Scripted(world, "late", 0, "air/#").messages() == [("air/1", "7")]
