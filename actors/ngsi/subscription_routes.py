@@ -48,7 +48,7 @@ async def list_registrations(call: Call) -> web.Response:
 
 
 async def create_registration(_: Call) -> web.Response:
-    raise unsupported("registrations")
+    raise unsupported("registrations; for commands, start the IoT Agent with IOTA_CMD_MODE=notification")
 
 
 async def entry_points(call: Call) -> web.Response:
