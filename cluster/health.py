@@ -16,6 +16,7 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from cluster.config.web import PUSH_SINK
 from cluster.helpers.quantities import duration_text
 from cluster.helpers.timestamps import iso_text
 from cluster.pipeline_status import PipelineReport
@@ -82,6 +83,7 @@ _ADVICE: dict[Kind, tuple[str, str]] = {
     ),
 }
 """The next step for each kind of flow: when it does not deliver, and after a loss."""
+_PUSH_ADVICE = "check that the web server runs and reaches the push services; `kittiwake sink list` has the last error"
 
 
 class Flow(msgspec.Struct, frozen=True):
@@ -176,6 +178,8 @@ def faults_of(flows: Iterable[Flow], max_cut_s: float | None = None) -> list[Fau
 def _flow_faults(flow: Flow, max_cut_s: float | None) -> Iterator[Fault]:
     def fault(cause: Cause, text: str) -> Fault:
         advice = _ADVICE[flow.kind][cause == "lost"].format(name=flow.name)
+        if (flow.kind, flow.name) == ("sink", PUSH_SINK):  # it has neither a test command nor dead letters
+            advice = _PUSH_ADVICE
         return Fault(flow.kind, flow.name, cause, f"{flow.kind} {flow.name}{text}", advice)
 
     why = f": {flow.error}" if flow.error else ""
