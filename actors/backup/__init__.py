@@ -8,4 +8,5 @@ sessions     gives the restored durable sessions new identities
 archive      the backup's file format: writes, verifies and extracts it
 making       `kittiwake backup`
 restoring    `kittiwake restore`
+rollback     `kittiwake store rollback`
 """

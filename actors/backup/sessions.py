@@ -36,11 +36,27 @@ _UPLINK: Final = f"{INTERNAL_USER}/{HOME_IDS[0]}"
 """The uplink's session keeps its identity, because the outbox is restored to the same instant."""
 
 
+class SessionRenamer:
+    def __init__(self) -> None:
+        # By client id, because a session that was moving is stored at two connection points.
+        self._names: defaultdict[str, int] = defaultdict(lambda: 1 + secrets.randbelow(SESSION_MASK))
+        self.now_us = int(time.time()) * 1_000_000
+
+    def renamed(self, state: bytes) -> tuple[str, bytes] | None:
+        """Return a session's client id and its state with a new identity, or None if it stays as it is."""
+        if not (fields := fields_of(state)) or fields[0] == _UPLINK:
+            return None
+        client_id = str(fields[0])
+        fields += [[]] * (_NAME + 1 - len(fields))
+        fields[_NAME] = self._names[client_id]
+        if len(fields) > _CONTEXT:
+            fields[_CONTEXT].pop(OUTPUT_VARIABLE, None)
+        return client_id, _encode(fields)
+
+
 def rename_sessions(directory: Path) -> None:
     """Change the identity of the durable sessions in a data directory that is not in use. Raises BackupError."""
-    # By client id, because a session that was moving is in two databases.
-    names: defaultdict[str, int] = defaultdict(lambda: 1 + secrets.randbelow(SESSION_MASK))
-    emitted = int(time.time()) * 1_000_000
+    renamer = SessionRenamer()
     for path in directory.glob("sessions-*.db"):
         try:
             with contextlib.closing(sqlite3.connect(path)) as database, database:
@@ -48,14 +64,9 @@ def rename_sessions(directory: Path) -> None:
                 if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sessions'").fetchall():
                     continue  # its connection point was only just starting
                 for session, state in database.execute("SELECT session, state FROM sessions").fetchall():
-                    if not (fields := fields_of(state)) or fields[0] == _UPLINK:
-                        continue
-                    client_id = str(fields[0])
-                    fields += [[]] * (_NAME + 1 - len(fields))
-                    fields[_NAME] = names[client_id]
-                    if len(fields) > _CONTEXT:
-                        fields[_CONTEXT].pop(OUTPUT_VARIABLE, None)
-                    database.execute("UPDATE sessions SET state = ? WHERE session = ?", (_encode(fields), session))
-                    skip_result_numbers(database, session, client_id, emitted)
+                    if renamed := renamer.renamed(state):
+                        client_id, new_state = renamed
+                        database.execute("UPDATE sessions SET state = ? WHERE session = ?", (new_state, session))
+                        skip_result_numbers(database, session, client_id, renamer.now_us)
         except sqlite3.Error as error:
             raise BackupError(f"cannot restore {path.name}: {error}") from error

@@ -70,16 +70,21 @@ def config() -> None:
 
 @config.command(short_help="Check a configuration file without starting anything.")
 @click.argument("file", required=False)
-def check(file: str | None) -> None:
+@click.option("--store", "reads_store", is_flag=True, help="Also connect to store.url, to read its format and users.")
+def check(file: str | None, reads_store: bool) -> None:
     """Check the configuration FILE of a cluster or an edge, and the files that it names. Exit code 1 if one is invalid.
 
     This reads the users, certificates, scaling policy, device table, limit values and sink secrets. It writes nothing
     and opens no port or connection, so it is safe beside a running cluster. KITTIWAKE_CONFIG is the default for FILE.
-    The exception is a pipeline with `derive`, whose expressions it checks in a Spark session.
+    The exceptions are --store, and a pipeline with `derive`, whose expressions it checks in a Spark session.
 
     Settings that are valid but can never work, such as a sink for an unknown condition, get a warning on stderr.
+
+    Notes on stderr say whether a start of this release raises the format of the stored data, and how long the users
+    with chosen passwords need to log in after it.
     """
     from actors.commands.config_warnings import config_warnings
+    from actors.commands.restart_notes import restart_notes
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
     from actors.pipeline.checking import check_derived
@@ -104,6 +109,8 @@ def check(file: str | None) -> None:
     warnings = config_warnings(site) + check_derived(settings.pipeline)
     for warning in warnings + ([] if users is None else users_warnings(users, settings)):
         click.echo(f"warning: {warning}", err=True)
+    for line in restart_notes(settings, users, reads_store=reads_store):
+        click.echo(line, err=True)
     click.echo(f"{path} is valid" + (", but empty: it gives the default settings" if read_yaml(path) is None else ""))
 
 

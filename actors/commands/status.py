@@ -27,7 +27,7 @@ from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.folding.skips import REASONS
-from cluster.health import faults_in, verdict_lines, warnings_in
+from cluster.health import broker_faults, faults_in, limit_findings, verdict_lines, warnings_in
 from cluster.helpers.quantities import duration_text, plural
 from cluster.messages.documents import ClusterStatus
 
@@ -39,8 +39,13 @@ ADDRESSES = 4
 @cluster_option
 @json_option
 @click.option("-v", "--verbose", is_flag=True, help="Also list each process with its counters.")
+@click.option(
+    "--processes-only",
+    is_flag=True,
+    help="Exit with 1 only if the cluster is not serving, or a process is lost or waits for its disk or store.",
+)
 @click.pass_context
-def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: bool) -> None:
+def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: bool, processes_only: bool) -> None:
     """Show the state of the cluster on this machine: one snapshot of `kittiwake top`.
 
     The status names the settings in which the configuration file differs from the running cluster.
@@ -74,6 +79,8 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
         if verbose:
             click.echo("\n" + describe(document))
         click.echo("\n".join(verdict_lines(faults_in(document), warnings_in(document))))
+    if processes_only:
+        ctx.exit(1 if set(broker_faults(document, {})) - set(limit_findings(document, are_faults=True)) else 0)
     ctx.exit(1 if document["health"] else 0)
 
 
@@ -258,6 +265,8 @@ def describe(document: ClusterStatus) -> str:
         summary.append(plural(document["sessions"], "client"))
     if document.get("lost"):
         summary.append(f"{plural(document['lost'], 'process')} LOST")
+    if release := document.get("coordinator", {}).get("release"):
+        summary.append(f"release {release}")
     lines = [", ".join(summary)]
     process = document.get("coordinator")
     if process is not None:

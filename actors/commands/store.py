@@ -1,7 +1,8 @@
-"""`kittiwake store`: moves a data directory to PostgreSQL, and prints dead letters from either store."""
+"""`kittiwake store`: moves a data directory to PostgreSQL, undoes an upgrade, and prints dead letters."""
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import click
@@ -14,12 +15,13 @@ from actors.commands.options import cluster_option, config_option
 from cluster.config import load_config
 
 
-@click.group(short_help="Move data to PostgreSQL, and print dead letters.")
+@click.group(short_help="Move data to PostgreSQL, or undo an upgrade.")
 def store() -> None:
     """Work with a cluster's stored state.
 
     \b
     kittiwake store import --config cluster.yaml
+    kittiwake store rollback --config cluster.yaml
     kittiwake store dead-letters
     """
 
@@ -69,6 +71,57 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
         click.echo(f"imported and verified {config.directory}; `kittiwake up` now resumes from the store")
     else:
         click.echo(f"{config.directory} was imported before; nothing has changed")
+
+
+@store.command(short_help="Return to the state from before the last upgrade.")
+@config_option
+@click.option(
+    "--directory",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    help="The data directory of a broker or a link. Default: the store or data_directory of the configuration.",
+)
+@click.option("--discard", is_flag=True, help="Delete the copy instead of returning to it. The cluster may be running.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def rollback(config_path: str | None, directory: Path | None, discard: bool, yes: bool) -> None:
+    """Put back the copy that the broker kept when it raised the format of its data. Stop the cluster first.
+
+    The previous release can then start again. Sessions, their queues, retained messages, conditions and outboxes lose
+    all changes since the upgrade. Users, dead letters and the matched output stay as they are.
+
+    \b
+    kittiwake store rollback --config cluster.yaml
+    kittiwake store rollback --config cluster.yaml --discard
+    """
+    from actors.backup.rollback import roll_back_directory, roll_back_store
+    from actors.storage.shared_store import open_store
+    from actors.storage.upgrade import COPY, CopyRecord, delete_copy
+
+    def confirm(record: CopyRecord) -> None:
+        lost = "sessions, queues, retained messages, conditions and outboxes"
+        if not yes:
+            click.confirm(f"Discard all changes to {lost} since {record.time}?", abort=True, err=True)
+
+    config, record = load_config(given_config(config_path)), None
+    if directory is not None or config.store.url is None:
+        place = str(directory := directory or config.directory)
+        if discard:
+            delete_copy(directory / COPY)
+        else:
+            record = roll_back_directory(directory, confirm)
+    else:
+        with open_store(config) as shared:
+            from actors.storage.postgres_upgrade import DELETE_COPY
+
+            place = shared.postgres.name
+            if discard:
+                shared.postgres.run(*DELETE_COPY)
+            else:
+                record = asyncio.run(roll_back_store(shared, confirm))
+    if record is None:
+        click.echo(f"{place} now has no copy from before an upgrade")
+    else:
+        click.echo(f"{place} has the state of {record.time} again; start it with {record.release}")
 
 
 @store.command("dead-letters", short_help="Print the dead letters as JSON lines.")

@@ -111,10 +111,12 @@ async def change_stored(
     admin = admin_for(config)
     with open_store(config) as store:
         from actors.storage.postgres import FORMAT
+        from actors.storage.postgres_upgrade import store_release
 
         # An older release may be unable to read the users that this one writes.
-        if store.postgres.stored_format() < FORMAT and await has_coordinator(store, DEAD_S):
-            raise KittiwakeError("the cluster runs an older release; change users with that release, or stop it first")
+        if (found := store.postgres.stored_format()) < FORMAT and await has_coordinator(store, DEAD_S):
+            advice = f"change users with {store_release(found)}, or stop it first"
+            raise KittiwakeError(f"the cluster runs an older release; {advice}")
         stored = change_users(store, validated)
         _show(secret)
         if secret is not None and user is not None and user == config.web.user:

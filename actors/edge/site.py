@@ -116,10 +116,14 @@ class Site:
             yield
             return
         from actors.edge.control import UplinkReport, serving_uplink
+        from actors.storage.upgrade import keep_copy
+        from actors.uplink import outbox_file
         from actors.uplink.connection import Dialer
         from actors.uplink.gateway import running_gateway
         from cluster.uplink.privacy.results import definitions_of, with_definitions
 
+        if config.store.url is not None:  # otherwise the broker's copy includes the outboxes
+            await asyncio.to_thread(keep_copy, config.directory, outbox_file.FORMAT)
         run = read_run_file(config)
         admin = admin_of(run, config=config)
         # Edges with the default name would take the connection from each other, and the drawn id is unique.

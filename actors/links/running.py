@@ -17,6 +17,8 @@ from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.links.brokers import Broker, broker_of, cluster_id
 from actors.links.health import links_directory
+from actors.storage.upgrade import keep_copy
+from actors.uplink import outbox_file
 from actors.uplink.connection import log, uptime_us
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
@@ -99,6 +101,7 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
     folder = f"{link.cluster}-{'from' if source.is_mqtt else 'to'}-{re.sub(r'[^A-Za-z0-9.-]+', '-', link.name)}"
     directory = settings.directory or links_directory() / folder
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    await asyncio.to_thread(keep_copy, directory, outbox_file.FORMAT)
     compile_rules = partial(
         Privacy, salt=site_salt(directory), payloads=payloads if source.is_mqtt else settings.payloads
     )

@@ -35,6 +35,10 @@ DIRECTORY_S = 2.0
 log = logging.getLogger("kittiwake")
 
 
+def hashing_threads() -> int:
+    return max(1, int(min(usable_cores()[0], usable_memory()[0] / MEMORY_PER_THREAD)))
+
+
 class Authenticator:
     """Checks client logins in the background, and reports each result to the state machine as an Authenticated event.
 
@@ -45,7 +49,7 @@ class Authenticator:
         """`emit` receives each result, and is called from both the hashing threads and the event loop."""
         self._emit = emit
         self._loop = asyncio.get_running_loop()
-        self.threads = max(1, int(min(usable_cores()[0], usable_memory()[0] / MEMORY_PER_THREAD)))
+        self.threads = hashing_threads()
         self._hashing = ThreadPoolExecutor(self.threads, "authenticating", initializer=_lower_priority)
         self._requests: set[asyncio.Task[None]] = set()
 

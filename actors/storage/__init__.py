@@ -6,6 +6,8 @@ checksums      writes and verifies the checksums of rows
 commit_records records how far each file was written
 damage         keeps and reports damaged files
 start_check    checks a whole data directory
+upgrade        copies a data directory's state before its format is raised
+postgres_upgrade  fences the writers of an older store, copies its state, and raises its format
 session_repair marks the sessions that damage has left with a gap
 postgres       connects to PostgreSQL, and fences its writers
 postgres_connection  one connection to the primary: atomic calls, and the detection of a failover

@@ -122,6 +122,26 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
     return database
 
 
+def stored_format(path: Path) -> int:
+    """Return a database's format without opening it in SQLite, or 0 if the file is missing or unreadable.
+
+    This works while another process has locked the file, but it releases the calling process's own lock. The layouts
+    are in https://www.sqlite.org/fileformat2.html.
+    """
+    found = 0
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        if not (header := file.read(HEADER_BYTES)).startswith(b"SQLite format 3"):
+            return 0
+        found = int.from_bytes(header[60:64])
+        with open(f"{path}-wal", "rb") as wal:  # until a checkpoint, the latest first page is only in the log
+            header = wal.read(32)
+            page_bytes, salt = min(int.from_bytes(header[8:12]), 1 << 16), header[16:24]
+            while (frame := wal.read(24 + page_bytes)) and frame[8:16] == salt:
+                if int.from_bytes(frame[:4]) == 1:
+                    found = max(found, int.from_bytes(frame[24:][60:64]))
+    return found
+
+
 def lock_left_at(path: Path) -> str:
     """Return a hint about stale locks if the path is on a network file system, otherwise ""."""
     kind = file_system_of(path)

@@ -163,6 +163,12 @@ class Postgres:
                 self._disconnect()
             return rows
 
+    def run_long(self, *statements: Statement) -> None:
+        """Like `run`, for a transaction that is not retried, and in which the server may read nothing for a while."""
+        self.close()
+        self._send_timeout_ms = _LONGEST_SEND_TIMEOUT_MS
+        self.run(*statements)
+
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[PrimaryConnection]:
         """Open a connection that reads the whole schema as it was at one instant. Raises like `create`."""

@@ -14,6 +14,7 @@ import msgspec
 from actors.storage.database import StoreError
 from actors.storage.lease import read_lease
 from actors.storage.postgres import Documents, Ownership, Postgres, Statement, put_document
+from actors.storage.postgres_upgrade import raise_format
 from actors.storage.store import AUTOSCALER_FILE, CoordinatorStore, store_path
 from actors.storage.store_calls import Outage, StoreCalls
 from cluster.config import Config
@@ -51,7 +52,7 @@ class PostgresCoordinatorStore:
         """Create the tables if they are missing, lock out all earlier terms, and only then raise an older format."""
         self._postgres.create(TABLES)
         self._ownership.acquire()
-        self._postgres.create(upgrade=True)
+        raise_format(self._postgres, self._ownership)
 
     def clear(self) -> None:
         """Delete the state of the coordinator and of the autoscaler."""

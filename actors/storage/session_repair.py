@@ -87,15 +87,19 @@ def skip_result_numbers(database: sqlite3.Connection, session: int, client_id: s
     """If the session is a condition's, continue its result numbers from the current time."""
     if not client_id.startswith(PUBLISHER_PREFIX):
         return
-    emitted = now_us + part_of(client_id)[1] * NUMBERS_APART
     heads = "SELECT number, record FROM fold_records WHERE session = ? AND key = ?"
     for number, record in database.execute(heads, (session, HEAD)).fetchall():
-        if len(fields := fields_of(record)) > _EMITTED:
-            fields[_EMITTED] = max(fields[_EMITTED], emitted)
-            database.execute(
-                "UPDATE fold_records SET record = ? WHERE session = ? AND number = ? AND key = ?",
-                (msgspec.msgpack.encode(fields), session, number, HEAD),
-            )
+        if (later := with_later_numbers(record, client_id, now_us)) != record:
+            update = "UPDATE fold_records SET record = ? WHERE session = ? AND number = ? AND key = ?"
+            database.execute(update, (later, session, number, HEAD))
+
+
+def with_later_numbers(head: bytes, client_id: str, now_us: int) -> bytes:
+    """Return a rule's head record as `skip_result_numbers` leaves it."""
+    if not client_id.startswith(PUBLISHER_PREFIX) or len(fields := fields_of(head)) <= _EMITTED:
+        return head
+    fields[_EMITTED] = max(fields[_EMITTED], now_us + part_of(client_id)[1] * NUMBERS_APART)
+    return msgspec.msgpack.encode(fields)
 
 
 def fields_of(record: bytes) -> list[Any]:

@@ -20,12 +20,17 @@ from actors.storage.commit_records import CommitRecord, delete_records, read_rec
 from actors.storage.damage import plain_files, read_checked, set_aside
 from actors.storage.database import DamagedFile, connect, store_errors
 from actors.storage.store import CoordinatorStore, store_path
+from actors.storage.upgrade import keep_copy
 from cluster.coordinator.stored_state import encode_state
 
 
 def replace_damaged_state(directory: Path) -> None:
-    """Repair a stopped broker's damaged files. The caller must own the directory. Raises StoreError."""
+    """Repair a stopped broker's damaged files. The caller must own the directory. Raises StoreError.
+
+    Opening the files raises their format, so older ones are copied first.
+    """
     with store_errors(directory):
+        keep_copy(directory)
         _allow_for_earlier_release(directory)
         with contextlib.closing(CoordinatorStore(store_path(directory))) as coordinator:
             for path in session_store.session_files(directory):

@@ -53,7 +53,7 @@ def import_directory(config: Config, parts: list[Part], report: Callable[[str], 
     directory = config.directory
     if not has_sqlite_data(directory):
         raise StoreError(f"{directory} holds no cluster's data; --directory chooses another folder")
-    with _stopped(directory), _copy_of(directory) as source, open_store(config) as store:
+    with while_stopped(directory), _copy_of(directory) as source, open_store(config) as store:
         marker = Marker(secrets.token_hex(8), _fingerprint(source))
         check_copies(source, database_records(directory))
         if not _begin(store, marker):
@@ -96,7 +96,7 @@ def has_sqlite_data(directory: Path) -> bool:
 
 
 @contextlib.contextmanager
-def _stopped(directory: Path) -> Iterator[None]:
+def while_stopped(directory: Path) -> Iterator[None]:
     """Keep a cluster from starting in the directory. Raises StoreError if any process of a cluster is using it."""
     with contextlib.ExitStack() as held:
         # The coordinator uses flock. SQLite uses record locks, which a connection point keeps if it outlives `up`.

@@ -3,11 +3,18 @@
 Each release has a folder of frozen scripts, which compare what this checkout does with what that release recorded.
 """
 
+import asyncio
+import os
+import signal
+import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from bench.common.process import free_ports
+from cluster.client import connect
+from tests.support import manual, processes
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
 from tests.support.releases import RELEASED, RELEASES
@@ -74,3 +81,84 @@ def test_the_program_of_a_release_works(release, tmp_path):
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_commands_of_a_release_work(release, tmp_path):
     assert verdict(RELEASED / release / "commands.sh", tmp_path, free_ports(2)).startswith("released:")
+
+
+def install(commit, folder):
+    """Give `folder` a `bin/kittiwake` that runs the code of an earlier commit, also in the cluster's processes."""
+    if not (manual.ROOT / ".git").exists() or (manual.ROOT / ".git/shallow").exists():
+        pytest.skip("needs the commits of earlier releases: clone the whole history")
+    (folder / "bin").mkdir(parents=True)
+    archive = subprocess.check_output(["git", "archive", commit, "actors", "autoscaler", "cluster"], cwd=manual.ROOT)
+    subprocess.run(["tar", "-x"], cwd=folder, input=archive, check=True)
+    (folder / "bin/kittiwake").write_text(f'#!/bin/sh\nPYTHONPATH="{folder}" exec "{processes.COMMAND[0]}" "$@"\n')
+    (folder / "bin/kittiwake").chmod(0o700)
+    return folder
+
+
+async def publish_and_read(url, n):
+    """Publish reading `n`. Return the retained value before it, and the queue, results and stored past up to it."""
+
+    async def up_to_n(subscription):
+        found = []
+        while not found or found[-1].attributes["n"] != n:
+            found.append(await anext(subscription))
+        return found
+
+    async with asyncio.timeout(processes.PATIENCE_S), connect(url) as client:
+        if n == 1:
+            await client.define("changes", "exists n then only n != told(n)")
+            await client.publish({"last": 0}, key="last", valid_for=3600)
+            for name in ("first", "second"):
+                async with connect(url, client_id=name, durable=True) as durable:
+                    await durable.subscribe("exists n")
+        retained = (await anext(await client.subscribe("exists last", initial="valid"))).attributes["last"]
+        results = await client.subscribe('condition == "changes"')
+        await client.publish({"last": n}, key="last", valid_for=3600)
+        await client.publish({"n": n}, ack="stored")
+        number, queue = (await up_to_n(results))[-1].number, []
+        if n > 1:
+            async with connect(url, client_id="first" if n < 4 else "second", durable=True) as durable:
+                queue = await up_to_n(await durable.subscribe("exists n"))
+        past = await up_to_n(await client.subscribe("exists n", since="1h", partial=True))
+    return number, retained, *([one.attributes["n"] for one in found] for found in (queue, past))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["directory", "postgres"])
+def test_an_installation_is_upgraded_by_the_manual_and_taken_back(place, tmp_path, monkeypatch, request):
+    old, new = install("ee18fc1b", tmp_path / "old"), Path(sys.executable).parents[1]
+    store = {"url": request.getfixturevalue("store_url")} if place == "postgres" else {}
+    output = {"path": str(tmp_path / "output"), "all": True}
+    up = Up(tmp_path, store=store, output=output, client_port={"port": free_ports(1)})
+    up.config_path = up.config_path.rename(tmp_path / "broker.yaml")
+    monkeypatch.chdir(tmp_path)
+    numbers = []
+
+    def follow(section):
+        (steps,) = manual.blocks(manual.marked("how-to/upgrade.md", section), "sh")
+        return printed(["bash", "-ec", f"exec 2>&1\n{steps}"], environment=os.environ | {"OLD": old, "NEW": new})
+
+    def serve(release, n):
+        monkeypatch.setattr(processes, "COMMAND", [str(release / "bin/kittiwake")])
+        number, *found = asyncio.run(publish_and_read(up.start().endpoints[0], n))
+        numbers.append(number)
+        assert up.status()[1]["health"] == []
+        return found
+
+    try:
+        serve(old, 1)
+        assert "which Kittiwake 0.12 or 0.13 cannot open; it first keeps a copy" in follow("prepare")
+        up.stop(signal.SIGTERM)
+        assert serve(new, 2) == [1, [1, 2], [1, 2]]
+        early = subprocess.run(
+            [*processes.COMMAND, "store", "rollback", "--config", "broker.yaml", "--yes"], capture_output=True
+        )
+        assert b"a cluster is running" in early.stderr
+        up.stop(signal.SIGTERM)
+        assert "start it with Kittiwake 0.12 or 0.13" in follow("back")
+        assert serve(old, 3) == [1, [1, 3], [1, 2, 3]]
+        up.stop(signal.SIGTERM)
+        assert serve(new, 4) == [3, [1, 3, 4], [1, 2, 3, 4]]
+        assert numbers == sorted(set(numbers))
+    finally:
+        up.kill_everything()

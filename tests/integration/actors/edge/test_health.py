@@ -143,6 +143,11 @@ async def test_a_dead_webhook_shows_in_the_status_the_console_and_the_metrics(tm
         assert shown.exit_code == 1
         assert "UNHEALTHY: sink chat has made no progress" in shown.output
         assert "sink test chat" in shown.output
+        assert (await status("--processes-only")).exit_code == 0
+        with monkeypatch.context() as patch:
+            full = {"coordinator": {"disk_full": 1}}
+            patch.setattr("actors.links.health.with_link_faults", lambda document: document | full)
+            assert (await status("--processes-only", "--json")).exit_code == 1
         banner = cluster_screen(await broker.admin.status(), None, [], 0)["findings"][0]
         assert banner["level"] == "bad"
         assert "503" in banner["text"]

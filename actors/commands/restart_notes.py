@@ -1,0 +1,40 @@
+"""Predicts the effects of a start of this release, for `kittiwake config check`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from actors.runtime.authenticating import hashing_threads
+from actors.storage.database import StoreError
+from actors.storage.shared_store import read_document
+from actors.storage.stored_users import USERS, decode_users
+from actors.storage.upgrade import format_report
+from cluster.config import Config
+from cluster.helpers.quantities import duration_text, plural
+from cluster.users.document import UsersDocument
+from cluster.users.secrets import parse_secret
+
+HASH_S = 1 / 3
+"""The CPU time for verifying one chosen password."""
+
+
+def restart_notes(config: Config, users: UsersDocument | None, *, reads_store: bool) -> Iterator[str]:
+    """Yield notes and warnings. Unusable data give only a warning, because the file may be for another machine."""
+    if config.store.url is not None and not reads_store:
+        yield "note: --store shows whether a start raises the format of the store"
+        return
+    try:
+        lines = format_report(config)
+        yield from (f"note: {line}" for line in lines)
+        if config.store.url is not None and lines:  # reading from an empty store would create its schema
+            stored = decode_users(read_document(config, USERS))
+            users = stored.parse()[0] if stored.revision else None
+    except StoreError as error:
+        yield f"warning: {error}"
+    if users is not None:
+        count = sum(any(parse_secret(one).is_slow for one in user.secrets) for user in users.users.values())
+        if (login_s := count * HASH_S / hashing_threads()) >= 1:
+            yield (
+                f"note: after a start, {plural(count, 'user')} with chosen passwords need about "
+                f"{duration_text(login_s)} to log in on this machine; generated secrets do not wait"
+            )
