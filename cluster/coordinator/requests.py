@@ -103,6 +103,9 @@ class OperatorRequests:
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
+                case "push":
+                    document = {}
+                    self._sinks.record_push(arguments)
                 case "retry_sink":
                     document = {}
                     self._sinks.retry(str(arguments.get("name")))
