@@ -13,11 +13,14 @@ from typing import Final, Protocol
 from actors.ngsi.storage import Storage
 from actors.sinks.consumer import (
     MAX_DELIVER,
+    SKIPPED,
     Consumer,
     DeliveryError,
     Destination,
     DestinationGoneError,
+    InvalidError,
     Progress,
+    UnclearError,
     UndeliverableError,
 )
 from actors.sinks.sender import TIMEOUT_S, WebhookSender
@@ -62,8 +65,8 @@ class Queue(Destination):
         self._client: Client | None = None
         self._consumer: Consumer | None = None
         self._task: asyncio.Task[None] | None = None
-        self._sent: dict[object, tuple[int, dict[str, str]]] = {}
-        """For each entity with a failing notification: its position, and the finished subscriptions with any error."""
+        self._sent: dict[tuple[int, float], dict[str, str]] = {}
+        """The finished subscriptions, with any error, of the latest failed notifications by position and time."""
 
     @property
     def lost(self) -> int:
@@ -133,12 +136,12 @@ class Queue(Destination):
     async def write(self, batch: Sequence[Notification]) -> int:
         """Send a change to each subscription that it triggered. A retry skips the subscriptions that are finished."""
         (notification,) = batch
-        attributes, key, subscriptions = notification.attributes, self.order_key(notification), self._subscriptions
+        attributes, subscriptions = notification.attributes, self._subscriptions
         if notification.publisher != subscriptions.storage.writer.client_id:
-            raise UndeliverableError(f"{notification.publisher} is not the NGSI server")
+            raise InvalidError(f"{notification.publisher} is not the NGSI server")
         change = decode_change(str(attributes[CHANGE]))
-        position, finished = self._sent.pop(key, (0, {}))
-        finished = finished if position == notification.position else {}
+        finished = self._sent.pop(key := (notification.position, notification.time), {})
+        failure: DeliveryError | None = None
         for id in notified_ids(str(attributes[NOTIFY]), self._name):
             trigger = subscriptions.triggers.by_id.get(id)
             if id in finished or trigger is None or not subscriptions.may_receive(trigger, change.entity):
@@ -148,12 +151,18 @@ class Queue(Destination):
                 finished[id] = ""
             except UndeliverableError as error:
                 finished[id] = f"subscription {id}: {error}"
-            except DeliveryError:
-                self._sent[key] = notification.position, finished
-                raise
+            except DeliveryError as error:
+                failure = error
+                if not isinstance(error, UnclearError):  # otherwise the other subscriptions' handlers may work
+                    break
+        if failure is not None:
+            self._sent[key] = finished
+            if len(self._sent) > 2 * RECEIVE_WINDOW:  # the oldest has become a dead letter
+                del self._sent[next(iter(self._sent))]
+            raise failure
         if reason := "; ".join(filter(None, finished.values())):
-            raise UndeliverableError(reason)
-        return 1
+            raise UndeliverableError(reason, has_progress=not all(finished.values()))
+        return 1 if finished else SKIPPED
 
     async def _send(self, trigger: Trigger, change: Change) -> None:
         subscriptions, notify = self._subscriptions, trigger.subscription.definition.notification

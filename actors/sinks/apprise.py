@@ -15,12 +15,12 @@ from typing import Any
 from apprise import Apprise, NotifyFormat
 from apprise.plugins import base
 
-from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UndeliverableError
+from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UnclearError, UndeliverableError
 from actors.sinks.files import url_of
 from actors.sinks.messages import NOTICES, is_bare_test, message_id, message_text, render
 from actors.sinks.urls import without_url
 from cluster.client import Notification
-from cluster.config.sinks import REFUSING_STATUSES, AppriseSink
+from cluster.config.sinks import REFUSING_STATUSES, UNCLEAR_STATUSES, AppriseSink
 from cluster.errors import ConfigError
 
 _TRACKER: ContextVar[Any] | None = getattr(base, "_delivery_tracker", None)
@@ -71,8 +71,8 @@ class AppriseDestination(Destination):
         if (current := (notification.position, message_id(self._sink, notification))) != self._current:
             self._current, self._reached = current, set()
         template = "{sink}" if notification.what in NOTICES or is_bare_test(notification) else self._settings.title
-        title = " ".join(render(template, self._sink, notification, self._escaped, self._zone).split())
-        text = message_text(self._settings.text, self._sink, notification, self._escaped, self._zone)
+        title = " ".join(render(template, self._sink, notification, self._escaped, self._zone, self.time_of).split())
+        text = message_text(self._settings.text, self._sink, notification, self._escaped, self._zone, self.time_of)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))
         return 1
 
@@ -90,11 +90,11 @@ class AppriseDestination(Destination):
         statuses = set(map(int, _STATUS.findall(reason)))
         reason = without_url(reason, self._url.partition("://")[2])
         if statuses and statuses.issubset((*REFUSING_STATUSES, HTTPStatus.CONFLICT)):
-            raise UndeliverableError(reason)
+            raise UndeliverableError(reason, has_progress=bool(self._reached))
         if self._reached:  # one bad recipient must not hold up the later messages to the others
             has_progress = len(self._reached) > reached_before
             raise SuspectError(f"only some recipients were reached: {reason}", has_progress=has_progress)
-        raise DeliveryError(reason)
+        raise (UnclearError if statuses and statuses.issubset(UNCLEAR_STATUSES) else DeliveryError)(reason)
 
     async def close(self) -> None:
         self._thread.shutdown(wait=False)

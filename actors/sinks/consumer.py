@@ -4,6 +4,9 @@ A notification is acknowledged only after the destination has accepted it. `clus
 a failure. The consumer keeps the notification meanwhile, because `Notification.refuse` would let later notifications
 overtake it. Memory is bounded by the client's receive window; everything else waits in the session's queue.
 
+Only a probe overtakes, and only notifications that have failed. If one of those arrives after all, the probe is written
+again in its own place, so that an alarm's end is still the last that the destination receives of it.
+
 The consumer reads `Client.notifications`. The SDK never sets that stream aside, so a notification keeps its position
 however long a destination is down.
 """
@@ -24,10 +27,11 @@ from typing import Literal, Self
 
 import msgspec
 
+from actors.sinks.messages import TimeOf, time_of
 from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_past
 from cluster.errors import KittiwakeError, SessionError
-from cluster.failure_policy import Failure, FailurePolicy
+from cluster.failure_policy import Evidence, Failure, FailurePolicy
 from cluster.payloads.decoded import CUT
 
 RETRY_S = (1.0, 300.0)
@@ -76,6 +80,18 @@ class UndeliverableError(DeliveryError):
     failure = "refused"
 
 
+class InvalidError(UndeliverableError):
+    """The notification must not be sent, which proves nothing about the destination."""
+
+    failure = "invalid"
+
+
+class UnclearError(DeliveryError):
+    """The destination has responded with an error that can be its own fault or a notification's."""
+
+    failure = "unclear"
+
+
 class SuspectError(DeliveryError):
     """The destination works otherwise, so a notification is probably at fault, as when it breaks the connection."""
 
@@ -95,6 +111,8 @@ class Destination(abc.ABC):
     """How long after its first failure a notification becomes a dead letter."""
     vanished = 0
     """How many notifications the destination has lost after it accepted them. The consumer resets the count."""
+    time_of: TimeOf = staticmethod(time_of)
+    """Returns the time that is sent with a notification."""
 
     def order_key(self, notification: Notification) -> object:
         """Return a hashable key. Notifications with different keys may be written concurrently, in any order."""
@@ -163,9 +181,12 @@ class Retry:
     """The delays before further attempts, which an operator can cut short."""
 
     def __init__(self) -> None:
+        self.evidence = Evidence()
         self._asked = asyncio.Event()
 
     def now(self) -> None:
+        """End the delays, because the destination has accepted something, such as a test."""
+        self.evidence.record_arrival()
         self._asked.set()
         self._asked.clear()
 
@@ -199,6 +220,8 @@ class Consumer:
         self._retry_s, self._rng = retry_s, random.Random()
         self._lanes: dict[int, deque[Notification]] = {}
         """The unacknowledged notifications of each lane that has a running task."""
+        self._early: dict[int, Notification] = {}
+        """For each lane, the probe that has arrived. It stays in the lane until it is the head."""
         self._moved_s: dict[int, float] = {}
         """When each lane last started or advanced, on the monotonic clock."""
         self._written: deque[Notification] = deque()
@@ -312,24 +335,25 @@ class Consumer:
 
     async def _drain(self, lane: int) -> None:
         queue, progress, destination = self._lanes[lane], self.progress, self._destination
-        policy = FailurePolicy(destination.batch_size, self._retry_s, self._rng.random, destination.give_up_s)
+        policy = FailurePolicy(
+            destination.batch_size, self._retry_s, self._rng.random, destination.give_up_s, self.retry.evidence
+        )
         while queue:
             if progress.state == "paused":
                 await asyncio.Future()
             batch = list(islice(queue, policy.limit))
             try:
-                count = await destination.write(batch)
-            except DestinationGoneError as error:
-                progress.record_failure(self._name, f"paused: {error}")
-                progress.state = "paused"
+                count = 1 if self._early.get(lane) is batch[0] else await self._write(batch)
             except DeliveryError as error:
                 await self._handle_failure(lane, policy, batch, error)
-            except (ValueError, OverflowError) as error:  # after a restart, the same notification would raise it again
-                await self._handle_failure(lane, policy, batch, SuspectError(f"{type(error).__name__}: {error}"))
             else:
                 skipped, count = (1, 1) if count == SKIPPED else (0, count)
                 progress.skipped += skipped
-                policy.accepted(count)
+                if skipped:
+                    policy.removed()
+                else:
+                    policy.accepted(count)
+                    self._early.pop(lane, None)
                 self._count_incomplete(batch[:count])
                 for _ in range(count):
                     queue.popleft()
@@ -341,6 +365,16 @@ class Consumer:
                 self._record_progress(lane, batch[count - 1], count - skipped)
         del self._lanes[lane]
 
+    async def _write(self, batch: list[Notification]) -> int:
+        try:
+            return await self._destination.write(batch)
+        except DestinationGoneError as error:
+            self.progress.record_failure(self._name, f"paused: {error}")
+            self.progress.state = "paused"
+            return await asyncio.Future[int]()  # only a new consumer resumes
+        except (ValueError, OverflowError) as error:  # after a restart, the same notification would raise it again
+            raise SuspectError(f"{type(error).__name__}: {error}") from error
+
     async def _handle_failure(
         self, lane: int, policy: FailurePolicy, batch: list[Notification], error: DeliveryError
     ) -> None:
@@ -348,6 +382,7 @@ class Consumer:
         failed = [one for one in batch if one.position not in error.arrived]
         if error.arrived or error.has_progress:
             policy.accepted(len(error.arrived) or 1)
+            self._early.pop(lane, None)
         if error.arrived:
             for notification in batch:
                 queue.popleft()
@@ -358,7 +393,7 @@ class Consumer:
             self._record_progress(lane, batch[0], len(error.arrived))
         decision = policy.failed(error.failure, len(failed), time.monotonic(), error.retry_after_s)
         if decision.is_dead_letter:
-            reason = str(error) if error.failure == "refused" else f"gave up: {error}"
+            reason = str(error) if isinstance(error, UndeliverableError) else f"gave up: {error}"
             if (head := queue.popleft()).position:
                 await head.reject(reason)
                 progress.dead_letters += 1
@@ -372,7 +407,39 @@ class Consumer:
             self._failing.add(lane)
             if progress.state == "running":
                 progress.state = "retrying"
-            await self.retry.wait(decision.delay_s)
+            await (
+                self._probe(lane, policy, decision.delay_s) if policy.is_in_doubt else self.retry.wait(decision.delay_s)
+            )
+
+    async def _probe(self, lane: int, policy: FailurePolicy, delay_s: float) -> None:
+        """Write the lane's untried notifications until one arrives. If none does, wait for the head's next attempt."""
+        queue = self._lanes[lane]
+        while policy.tried < len(queue) and self.progress.state != "paused":
+            probe = queue[policy.tried]
+            try:
+                count = await self._write([probe])
+            except DeliveryError as error:
+                self.progress.record_failure(self._name, error)
+                if error.has_progress:
+                    return self.retry.evidence.record_arrival()
+                if error.failure == "outage":
+                    return await self.retry.wait(
+                        policy.failed("outage", 0, time.monotonic(), error.retry_after_s).delay_s
+                    )
+                policy.probe_failed(time.monotonic())
+                continue
+            if count != SKIPPED:
+                self._early[lane] = probe
+                return self.retry.evidence.record_arrival()
+            del queue[policy.tried]
+            self.progress.skipped += 1
+            self._written.append(probe)
+            self._has_written.set()
+        # A new notification ends the delay. The head goes first, so that a recovered destination gets them in order.
+        while delay_s > 0 and policy.tried >= len(queue) and not policy.has_evidence:
+            await self.retry.wait(min(delay_s, IDLE_S))
+            delay_s -= IDLE_S
+        return None
 
     def _count_incomplete(self, written: list[Notification]) -> None:
         for one in written:

@@ -22,7 +22,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from actors.sinks.consumer import DeliveryError, Destination, UndeliverableError
 from actors.sinks.files import read_setting
-from actors.sinks.messages import message_id, render, time_of, values_of
+from actors.sinks.messages import message_id, render, values_of
 from cluster.client import Notification
 from cluster.config.sinks import KafkaSink
 from cluster.errors import ConfigError
@@ -101,7 +101,8 @@ class KafkaDestination(Destination):
 
         self._connection_error, size = "", 0
         for count, one in enumerate(batch):
-            value, key = one.content if settings.payload else None, render(settings.key, self._sink, one)
+            key = render(settings.key, self._sink, one, time_of=self.time_of)
+            value = one.content if settings.payload else None
             if value is None:
                 value = msgspec.json.encode(values_of(one))
             size += len(value) + len(key) + len(one.publisher) + RECORD_BYTES
@@ -112,7 +113,7 @@ class KafkaDestination(Destination):
                     settings.topic,
                     value,
                     key or None,
-                    timestamp=int(min(max(time_of(one), 0), 1e15) * 1000),
+                    timestamp=int(min(max(self.time_of(one), 0), 1e15) * 1000),
                     headers={"id": message_id(self._sink, one), "publisher": one.publisher},
                     on_delivery=partial(reported, one.position),
                 )

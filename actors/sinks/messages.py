@@ -32,6 +32,8 @@ NOTICES = {
 }
 """The texts of the results that concern a rule itself. They have none of the values that a template expects."""
 
+TimeOf = Callable[[Notification], float]
+
 _PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")
 
 
@@ -86,7 +88,12 @@ def is_bare_test(notification: Notification) -> bool:
 
 
 def render(
-    template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str, zone: tzinfo = UTC
+    template: str | None,
+    sink: str,
+    notification: Notification,
+    escape: Callable[[str], str] = str,
+    zone: tzinfo = UTC,
+    time_of: TimeOf = time_of,
 ) -> str:
     """Replace each `{NAME}` in a template by its escaped value, in one pass. None lists all values."""
     values = dict(values_of(notification))
@@ -109,17 +116,22 @@ def render(
 
 
 def message_text(
-    template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str, zone: tzinfo = UTC
+    template: str | None,
+    sink: str,
+    notification: Notification,
+    escape: Callable[[str], str] = str,
+    zone: tzinfo = UTC,
+    time_of: TimeOf = time_of,
 ) -> str:
     """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
     if is_bare_test(notification):
         return f"This is a test of the Kittiwake sink {escape(sink)}."
     if not notification.number:
-        return render(template, sink, notification, escape, zone)
+        return render(template, sink, notification, escape, zone, time_of)
     values = values_of(notification)
     note = values.get(NOTE_ATTRIBUTE)
     if notification.what not in NOTICES:
-        text = render(template, sink, notification, escape, zone)
+        text = render(template, sink, notification, escape, zone, time_of)
         return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
     subject = ", ".join(str(one) for one in (values.get(NAME_ATTRIBUTE, sink), values.get("key")) if one is not None)
     if note and notification.what == "retired":  # an edit has ended a silence, and the device may still be watched

@@ -13,7 +13,7 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -21,9 +21,16 @@ import psycopg
 from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict
 
-from actors.sinks.consumer import ERROR_CHARACTERS, DeliveryError, Destination, SuspectError, UndeliverableError
+from actors.sinks.consumer import (
+    ERROR_CHARACTERS,
+    DeliveryError,
+    Destination,
+    SuspectError,
+    UnclearError,
+    UndeliverableError,
+)
 from actors.sinks.files import url_of
-from actors.sinks.messages import iso_time, time_of, values_of
+from actors.sinks.messages import iso_time, values_of
 from actors.sinks.postgres_ledger import Connection, Ledger
 from actors.sinks.postgres_table import Table, prepare_table
 from actors.storage.postgres_connection import check_replicated, hang_up
@@ -46,6 +53,9 @@ CONNECTION_DEFAULTS = {
 }
 ROW_ERRORS = (psycopg.DataError, psycopg.IntegrityError, errors.ProgramLimitExceeded, errors.RaiseException)
 """The errors that blame a row, so that a retry would fail too."""
+OUTAGE_CLASSES = ("08", "25", "28", "3D", "3F", "40", "42", "53", "55", "57", "58")
+"""The SQLSTATE classes that never blame a row. A trigger can raise any other for a single row."""
+NESTING_MAX = 32
 
 TRANSACTION_SETTINGS = """
 SET LOCAL timezone = 'UTC';
@@ -76,6 +86,7 @@ class PostgresDestination(Destination):
         self._sink, self._session, self._table_name = sink, session, settings.table
         self._is_trial = is_trial
         self._named = {name: _converters(kind) for name, kind in settings.columns.items()}
+        self._json_columns = {name for name, kind in settings.columns.items() if kind.lower().startswith("json")}
         self._fills_time = settings.columns.get("time", "").lower().startswith("timestamp")
         self._built_in = [place for place, name in enumerate(BUILT_IN_COLUMNS) if name not in self._named]
         self._columns = {name: kind for name, kind in BUILT_IN_COLUMNS.items() if name not in self._named}
@@ -98,7 +109,7 @@ class PostgresDestination(Destination):
                 await self._commit(self._connection, batch, timer)
             finally:
                 timer.cancel()
-        except UndeliverableError:
+        except (UndeliverableError, UnclearError):
             raise
         except (psycopg.Error, DeliveryError) as error:
             await self.close()
@@ -146,15 +157,17 @@ class PostgresDestination(Destination):
             # An operator will add the partition for the present, and all rows need it. Nobody adds one for an old row
             # or a device's wrong value, which must not hold up the others.
             is_by_own_time = table.partition_key == 'RANGE ("time")' and "time" not in self._named
-            times = map(time_of, batch)
+            times = map(self.time_of, batch)
             is_present = all(abs(time.time() - at) < PARTITION_S for at in times)
             return DeliveryError if is_by_own_time and is_present else UndeliverableError
         if isinstance(error, ROW_ERRORS) or error.diag.source_function == "ExecWithCheckOptions":  # a row policy
             return UndeliverableError
+        if not has_broken and error.sqlstate and not error.sqlstate.startswith(OUTAGE_CLASSES):
+            return UnclearError
         return SuspectError if has_broken else DeliveryError
 
     def _row(self, notification: Notification) -> list[Any]:
-        rest, taken = dict(values_of(notification)), iso_time(time_of(notification), "auto")
+        rest, taken = dict(values_of(notification)), iso_time(self.time_of(notification), "auto")
         if self._fills_time and rest.get("time") is None:
             rest["time"] = taken
         row: list[Any] = [taken, notification.publisher, notification.sequence]
@@ -162,6 +175,8 @@ class PostgresDestination(Destination):
             row = [row[place] for place in self._built_in]
         for name, converters in self._named.items():
             value: Any = rest.pop(name, None)
+            if value is None and name in self._json_columns:
+                value = _nested(_members(values_of(notification), f"{name}.")) or None
             kind = type(value)
             if kind is str and "\0" in value:
                 value = value.replace("\0", "")
@@ -195,10 +210,30 @@ def _converters(sql_type: str) -> dict[type, Callable[[Any], Any]]:
     """Return the conversions that a column needs, by type. PostgreSQL parses the result, or refuses the row."""
     kind = sql_type.lower()
     if kind.startswith(("timestamp", "json")):
-        return dict.fromkeys((str, int, float, bool), _as_json if kind.startswith("json") else _as_timestamp)
+        return dict.fromkeys(
+            (str, int, float, bool, dict, list), _as_json if kind.startswith("json") else _as_timestamp
+        )
     if kind.startswith(("int", "bigint", "smallint")):
         return {float: lambda value: int(value) if value.is_integer() else value}
     return {bool: lambda value: str(value).lower()}
+
+
+def _members(values: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+    return {name.removeprefix(prefix): value for name, value in values.items() if name.startswith(prefix)}
+
+
+def _nested(values: Mapping[str, Any], depth: int = 0) -> dict[str, Any] | list[Any]:
+    """Rebuild the object or list that the broker has flattened into names such as `gusts.0.speed`."""
+    found: dict[str, Any] = {}
+    for name, value in values.items():
+        first, dot, rest = name.partition(".")
+        if dot and first not in values and depth < NESTING_MAX:  # beside `t`, `t.unit` keeps its name
+            found.setdefault(first, {})[rest] = value
+        else:
+            found[name] = value
+    found = {name: _nested(one, depth + 1) if type(one) is dict else one for name, one in found.items()}
+    indexes = [str(index) for index in range(len(found))]
+    return [found[index] for index in indexes] if found.keys() == set(indexes) else found
 
 
 def _as_json(value: Any) -> str:

@@ -48,7 +48,7 @@ async def prepare_table(connection: Connection, name: str, columns: Mapping[str,
         try:
             await connection.execute(sql.SQL(statement).format(*parts))
         except errors.InsufficientPrivilege as error:
-            reason = f"cannot create {what}: {error.diag.message_primary}; docs/reference/sinks.md has the SQL"
+            reason = f"cannot create {what}: {error.diag.message_primary}; docs/reference/sinks-storing.md has the SQL"
             raise DeliveryError(reason) from error
 
     parts, folded = name.split("."), name.lower().split(".")

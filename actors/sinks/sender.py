@@ -20,10 +20,10 @@ from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UndeliverableError
+from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UnclearError, UndeliverableError
 from actors.sinks.http_pool import HttpPool, Response, UnansweredError
 from actors.sinks.urls import REFUSED_NETWORKS, Network, is_refused, without_url
-from cluster.config.sinks import REFUSING_STATUSES
+from cluster.config.sinks import REFUSING_STATUSES, UNCLEAR_STATUSES
 
 TIMEOUT_S = 15.0
 NEXT_ADDRESS_S = 0.25
@@ -105,6 +105,7 @@ class WebhookSender:
         Raises:
             UndeliverableError: The status blames the request, or a redirect leaves open whether it was processed.
             SuspectError: The status is 409, or a server that answers other requests has closed the connection.
+            UnclearError: The status is 403 or 500, and the response requests no delay.
             DestinationGoneError: The status is 410.
             DeliveryError: The status is any other, or there is no response in time.
             ValueError: A header is invalid.
@@ -148,9 +149,12 @@ class WebhookSender:
             raise UndeliverableError(reason)
         if status == 410:
             raise DestinationGoneError(reason)
+        delay_s = retry_after_s(response.retry_after, time.time())
+        if status in UNCLEAR_STATUSES and not delay_s:
+            raise UnclearError(reason)
         # As an outage, a duplicate that always gets 409 would hold up the later notifications until `give_up_s`.
         kind = SuspectError if status == CONFLICT else DeliveryError
-        raise kind(reason, retry_after_s(response.retry_after, time.time()))
+        raise kind(reason, delay_s)
 
     async def _probe(self, url: URL) -> int:
         """Return the status of a request without content, or 0.

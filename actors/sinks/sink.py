@@ -53,6 +53,13 @@ def open_destination(name: str, settings: Sink, session: str | None) -> Destinat
     Args:
         session: The id of the sink's durable session, or None for a trial.
     """
+    destination = _new_destination(name, settings, session)
+    if settings.time == "accepted":
+        destination.time_of = lambda notification: notification.at
+    return destination
+
+
+def _new_destination(name: str, settings: Sink, session: str | None) -> Destination:
     zone = UTC if settings.timezone is None else zone_named(settings.timezone)
     try:
         if settings.alertmanager is not None:

@@ -15,7 +15,7 @@ from multidict import CIMultiDict
 
 from actors.sinks.consumer import Destination
 from actors.sinks.files import read_setting, url_of
-from actors.sinks.messages import message_id, message_text, time_of, values_of
+from actors.sinks.messages import message_id, message_text, values_of
 from actors.sinks.sender import WebhookSender
 from actors.sinks.urls import http_url
 from cluster.client import Notification
@@ -73,22 +73,23 @@ class WebhookDestination(Destination):
     def _body(self, identity: str, notification: Notification) -> bytes:
         settings = self._settings
         if settings.format != "json":
-            return _chat_message(
-                settings.format, message_text(settings.text, self._sink, notification, zone=self._zone)
-            )
+            return _chat_message(settings.format, self._text(notification))
         document = {
             "id": identity,
             "sink": self._sink,
             "publisher": notification.publisher,
             "sequence": notification.sequence,
-            "time": time_of(notification),
+            "time": self.time_of(notification),
             "attributes": values_of(notification),
         }
         if settings.payload:
             document |= payload_fields(notification.content)
         if settings.text is not None:
-            document["text"] = message_text(settings.text, self._sink, notification, zone=self._zone)
+            document["text"] = self._text(notification)
         return msgspec.json.encode(document)
+
+    def _text(self, notification: Notification) -> str:
+        return message_text(self._settings.text, self._sink, notification, zone=self._zone, time_of=self.time_of)
 
     async def close(self) -> None:
         await self._sender.close()

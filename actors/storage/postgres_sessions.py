@@ -33,12 +33,25 @@ from actors.storage.session_tables import (
 )
 from cluster.config import Config
 from cluster.connection_point.journal import Recovered, Write
+from cluster.wire.dead_letters import AFTER_CLIENT_ID
 
 STATEMENT_BYTES = 64 << 20
 """The size above which a statement's rows are split over several statements. PostgreSQL's limit is 1 GB."""
 
 _RESOURCE = "the sessions of connection point"
 _DEAD_LETTERS = Table("dead_letters", ("upto",), ("line",))
+_KEEP_FAIR_SHARE = """
+DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(ARRAY(
+    SELECT upto FROM (
+        SELECT upto, sum(size) OVER (ORDER BY depth, upto DESC) AS total FROM (
+            SELECT upto, size, sum(size) OVER (PARTITION BY client ORDER BY upto DESC) AS depth FROM (
+                SELECT upto, length(line) + 1 AS size, substr(line, 1, position(%s IN line)) AS client
+                FROM dead_letters WHERE slot = %s
+            ) AS sizes
+        ) AS depths
+    ) AS totals WHERE total > %s
+))"""
+"""Does what `cluster.wire.dead_letters.fair_share` does, without fetching the lines."""
 """`upto` is the total size of the slot's dead letters up to the end of the line, like an offset in a file."""
 
 _TEXT = {"publisher", "filter", "policy"}
@@ -120,7 +133,7 @@ class PostgresSessions:
         self._postgres = Postgres(config)
         self._ownership = Ownership(self._postgres, f"{_RESOURCE} {slot}", incarnation)
         self._slot = slot
-        self._letters_limit = 2 * config.durable.dead_letter_bytes  # as much as a file and its predecessor hold
+        self._letters_limit = config.durable.dead_letter_bytes
         self._letters_upto = 0
         self._used: dict[Table, int] = {}
 
@@ -150,10 +163,10 @@ class PostgresSessions:
         if letters := changes.dead_letters:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
             rows, upto = list(zip(ends, letters, strict=True)), ends[-1]
-            statements += [
-                ("DELETE FROM dead_letters WHERE slot = %s AND upto <= %s", (self._slot, upto - self._letters_limit)),
-                *self._statements(_put(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows),
-            ]
+            limit = self._letters_limit
+            if (upto - 1) // limit > (self._letters_upto - 1) // limit:  # as often as a file is rotated
+                statements.append((_KEEP_FAIR_SHARE, (self._slot, AFTER_CLIENT_ID, self._slot, limit)))
+            statements += self._statements(_put(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows)
         self._ownership.write(*statements)
         self._used, self._letters_upto = changes.used, upto
 

@@ -5,7 +5,7 @@ created on the first write, with mode 0600. Every commit is synced, so a write b
 power loss. The slot's current incarnation locks the file exclusively.
 
 Dead letters are JSON lines in `dead-letters-SLOT.jsonl`. They are synced before their write batch, so a crash can
-duplicate a line but never lose one. At its size limit the file is renamed to `.1`, replacing the previous one.
+duplicate a line but never lose one. At its size limit the file is merged into `.1`, which the clients share fairly.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ from actors.storage.session_tables import (
 from cluster.connection_point.durable.entries import decode_entries
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
-from cluster.helpers.files import Stamp, stamp_of, sync_folder
+from cluster.helpers.files import Stamp, replace_file, stamp_of, sync_folder
+from cluster.wire.dead_letters import fair_share
 
 FORMAT = 9
 """The version of the session database's format. Files of all earlier versions can still be opened."""
@@ -150,9 +151,7 @@ class DeadLetters:
         with contextlib.suppress(FileNotFoundError):
             size = self._path.stat().st_size
             if size and size + len(data) > self._limit:
-                older = self._path.with_name(f"{self._path.name}.1")
-                delete_records(self._path, older)
-                read_checked(self._path.replace(older))
+                self._rotate()
         file = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         size = os.fstat(file).st_size
         try:
@@ -170,6 +169,18 @@ class DeadLetters:
         if (record := read_record(self._path) or CommitRecord(0, 0)).position == size:
             record_content(self._path, data, record)
             self._stamp = stamp_of(self._path)
+
+    def _rotate(self) -> None:
+        older, newer = self._path.with_name(f"{self._path.name}.1"), self._path.read_bytes()
+        lines = [line for content in (read_checked(older) or b"", newer) for line in content.split(b"\n")[:-1]]
+        kept = b"".join([line + b"\n" for line in fair_share(lines, max(self._limit, len(newer)))])
+        delete_records(self._path, older)
+        if kept == newer:  # renaming needs no free space
+            self._path.replace(older)
+        else:
+            replace_file(older, kept)
+            self._path.unlink()
+        read_checked(older)
 
 
 class SessionStore:

@@ -20,6 +20,8 @@ SINKS_MAX = 100
 DESTINATIONS = ("webhook", "apprise", "alertmanager", "postgres", "kafka")
 REFUSING_STATUSES = (400, 413, 422)
 """The HTTP statuses that blame the request's content, so that a retry would fail too."""
+UNCLEAR_STATUSES = (403, 500)
+"""The HTTP statuses of an outage that a firewall or a failing handler also sends for one request's content."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 _LABEL = re.compile(r"(?!(alertname|severity|key|kind)\Z)[A-Za-z_][A-Za-z0-9_]*")
@@ -155,6 +157,7 @@ class Sink(Settings, frozen=True):
     enabled: false stops the delivery, and keeps the queue.
     timezone: The time zone of the times in a message's text, such as `Europe/Madrid`. null writes ISO 8601 in UTC.
     ignore_mutes: true delivers muted alarms too, as PostgreSQL and Kafka sinks always do.
+    time: The time that is sent with a reading: `reading` is when it was taken, and `accepted` when the cluster got it.
     """
 
     filter: str
@@ -169,6 +172,7 @@ class Sink(Settings, frozen=True):
     alertmanager: AlertmanagerSink | None = None
     timezone: str | None = None
     ignore_mutes: bool = False
+    time: Literal["reading", "accepted"] = "reading"
 
     @property
     def kind(self) -> str:

@@ -1,7 +1,7 @@
 """Decodes the InfluxDB line protocol: `measurement,tag=text field=1.5,other=2i 1772359200000000000`.
 
 The available parsers reject a whole line for one bad field such as `nan`, and drop duplicate keys, which a role's
-permission must see. The grammar is small enough for two regular expressions.
+permission must see. The grammar is small enough for a few regular expressions.
 """
 
 from __future__ import annotations
@@ -13,7 +13,11 @@ from cluster.helpers.timestamps import seconds_at
 from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, check_count
 from cluster.payloads.text import number_of
 
-_STRING: Final = r'"(?:[^"\\]|\\.)*"'
+_STRING: Final = r'"(?:[^"\\]|\\[\s\S])*"'
+_FIELD: Final = rf'(?:[^\s,="\\]|\\.)+=(?:{_STRING}|[^\s,"\\]*)'
+_WRITTEN = re.compile(rf'^(?:[ \t]*(?!#)(?:[^\s"\\]|\\.)+ +{_FIELD}(?:,{_FIELD})*(?: +[^\s"]+)?[ \t\r]*$|.+)', re.M)
+"""A line, which continues after a line break in a string only if it is well formed. A truncated line therefore does not
+swallow the next ones, and the search takes linear time."""
 _LINE = re.compile(rf'((?:[^ ,\\]|\\.)+)((?:,(?:[^ \\]|\\.)*)?) +((?:[^ "\\]|\\.|{_STRING})+)(?: +(\S+))?')
 _PAIR = re.compile(rf"((?:[^,=\\]|\\.)*)(?:=({_STRING}(?=,|$)|(?:[^,\\]|\\.)*))?,?")
 _START = re.compile(r"(?:#.*\n\s*)*(?:[^\s,=\\]|\\.)+(?:,(?:[^\s\\]|\\.)+)? (?:[^\s=\\]|\\.)+=")
@@ -33,7 +37,7 @@ def decode_lines(text: str) -> Batch:
     """Decode each line into a reading. The tags are its source. Raises TooLargeError."""
     check_count(text.count("\n") + text.count(","))
     readings, skipped, copies = [], 0, set()
-    for written in text.split("\n"):
+    for written in _WRITTEN.findall(text) if '"' in text and "\n" in text.rstrip() else text.split("\n"):
         if not (line := written.strip()) or line[0] == "#":
             continue
         found = _LINE.fullmatch(line)

@@ -1,8 +1,9 @@
-"""Reads dead letters from their JSON lines, and finds those that have not been resent."""
+"""Reads dead letters from their JSON lines, and finds those that have not been resent and those to keep."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from typing import Annotated, Any
 
 import msgspec
@@ -11,6 +12,8 @@ from cluster.wire.frames import Facts
 
 RESENT = "resent"
 """The `reason` of a line that records that an earlier line's letter was queued again."""
+AFTER_CLIENT_ID = b',"position":'
+"""What precedes this in a line identifies the client, without decoding the line."""
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -44,6 +47,21 @@ class Letter(msgspec.Struct, omit_defaults=True):
 def resent_line(letter: Letter) -> bytes:
     marker = Letter(letter.client_id, letter.position, RESENT, letter.publisher, letter.sequence, letter.time_us)
     return msgspec.json.encode(marker)
+
+
+def fair_share(lines: Sequence[bytes], limit_bytes: int) -> list[bytes]:
+    """Return the lines that fit into a limit, in order. Only the clients with the most bytes lose any, oldest first."""
+    sizes: Counter[bytes] = Counter()
+    depths = {}  # for each line, the size of its client's lines from there on
+    for index, line in reversed(list(enumerate(lines))):
+        client = line[: line.find(AFTER_CLIENT_ID) + 1]
+        depths[index] = sizes[client] = sizes[client] + len(line) + 1
+    kept = [
+        index
+        for index in sorted(depths, key=depths.__getitem__)
+        if (limit_bytes := limit_bytes - len(lines[index]) - 1) >= 0
+    ]
+    return [lines[index] for index in sorted(kept)]
 
 
 def pending_letters(lines: Iterable[bytes]) -> list[bytes]:

@@ -1,29 +1,37 @@
-"""The rows of the fault table for sinks and NGSI notifications. PostgreSQL is real, and Kafka is a stand-in."""
+"""The rows of the fault table for sinks, NGSI and Web Push. PostgreSQL is real, and Kafka is a stand-in."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import json
-import re
+import socket
 import time
 from functools import partial
 
+import aiohttp
 import pytest
 from aiohttp import web
 from confluent_kafka import KafkaError
 from msgspec.structs import asdict
 from yarl import URL
 
+from actors.connecting import local_client
 from actors.ngsi import queue
 from actors.sinks import kafka, postgres
 from actors.sinks.consumer import Consumer
+from actors.web.push import outbox
+from actors.web.push.routes import PUSH
+from actors.web.server import serving
+from actors.web.site import Site
 from cluster.health import sink_flow
-from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, GUILTY, Row, check_cell
+from tests.faults.destination_table import BATCH_MAX, DEAD, DOUBTS, FAULTS, GUILTY, Row, check_cell
 from tests.support.brokers.edge import edge_broker
 from tests.support.kafka_stand_in import producer_class
 from tests.support.sinks import FAST_RETRY_S, Receiver, letters, publish, query, running
+from tests.support.waiting import until
 from tests.support.web.ngsi import ngsi_api
+from tests.support.web.push import decrypted, push_settings, register
 
 TIMEOUT_S, SLOW_S = 0.5, 0.01
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
@@ -51,16 +59,16 @@ async def sink_row(directory, script, stored=None, **destination):
         )
 
 
-def http_server(script, number_of):
+def http_server(script, number_of, decode=bytes):
     async def respond(request):
         if request.body:
-            reaction = script.receive([number_of(json.loads(request.body))])
+            reaction = script.receive([number_of(json.loads(decode(request.body)))])
         else:
             reaction = "down" if script.is_down else "accept"
         await asyncio.sleep({"slow": SLOW_S, "hang": 3600}.get(reaction, 0))
         if reaction in ("down", "break", "forget"):  # a port forwarder without its server also only closes
             request.transport.abort()
-        return web.Response(status=422 if reaction == "refuse" else 200)
+        return web.Response(status={"refuse": 422, "fail": 500}.get(reaction, 200))
 
     return Receiver(respond)
 
@@ -95,7 +103,8 @@ async def ngsi_row(directory, request, script):
         (own,) = api.server.subscriptions._queues.values()
 
         def update(numbers):
-            entities = [{"id": f"R{n}", "n": n} for n in numbers]
+            # With one entity, the good readings come after the bad ones, and prove that the receiver works.
+            entities = [{"id": "R" if script.fault in DOUBTS else f"R{n}", "n": n} for n in numbers]
             return api.ok("POST /v2/op/update?options=keyValues", {"actionType": "append", "entities": entities})
 
         def flow():
@@ -103,9 +112,50 @@ async def ngsi_row(directory, request, script):
             return sink_flow("ngsi", asdict(own._progress) | {"last_loss_s": last_loss_s})
 
         def dead_letters():
-            return [int(re.search(r"R(\d+)", one["attributes"]["id"])[1]) for one in letters(broker)]
+            return [int(one["attributes"]["n"]) for one in letters(broker)]
 
         yield Row(update, lambda: script.stored, dead_letters, lambda: own.lost - own._progress.dead_letters, flow)
+
+
+@contextlib.asynccontextmanager
+async def push_row(directory, request, script):
+    """Web Push keeps no dead letters, so the row lists the alarms that its errors name as missed."""
+    patch, missed, record_loss = request.getfixturevalue("monkeypatch").setattr, [], outbox.PushOutbox._record_loss
+
+    def record(self, reason, *more):
+        missed.extend(n for n in range(script.readings) if f"has missed a ({n})" in reason)
+        record_loss(self, reason, *more)
+
+    patch(outbox.PushOutbox, "_record_loss", record)
+    for name, value in {"RETRY_S": FAST_RETRY_S, "BURST": 1000, "ALARMS_MAX": script.queue_limit}.items():
+        patch(outbox, name, value)
+    conditions, listener = (
+        {"a": "exists station then when station >= 0 per station"},
+        socket.create_server(("127.0.0.1", 0)),
+    )
+    async with (
+        Receiver() as server,
+        edge_broker(directory, conditions=conditions, web={"push": push_settings(server)}) as broker,
+        serving(Site(broker.config, partial(local_client, broker.config)), listener) as app,
+        aiohttp.ClientSession(f"http://127.0.0.1:{listener.getsockname()[1]}") as http,
+    ):
+        assert await register(http, server, "phone") == 200
+        server.respond = http_server(script, lambda body: int(body["station"]), decrypted).respond
+        report, app[PUSH].outbox.sender._sender._timeout_s = app[PUSH].report, timeout_s(script)
+
+        async def raise_alarms(numbers):
+            await publish(broker, [{"station": n} for n in numbers])
+            await until(lambda: app[PUSH]._reading.delivered == len(numbers))
+            failures = report()["failures"]  # an alarm that was dropped during its request must not arrive after all
+            await until(lambda: not script.is_down or report()["failures"] > failures)
+
+        yield Row(
+            raise_alarms,
+            lambda: script.stored,
+            lambda: missed,
+            lambda: report()["dropped"] - len(missed),
+            lambda: sink_flow("web.push", report()),
+        )
 
 
 @contextlib.asynccontextmanager
@@ -129,6 +179,11 @@ TRIGGERS = {
     "slow": f"PERFORM pg_sleep({SLOW_S})",
     "refusing_one": f"IF {GUILTY} IN (TABLE numbers) THEN RAISE 'refused'; END IF",
     "refusing_several": f"IF ARRAY(TABLE numbers) && '{set(DEAD['refusing_several'])}' THEN RAISE 'refused'; END IF",
+    "refusing_all": "IF NOT EXISTS (TABLE healed) THEN RAISE 'refused'; END IF",
+    "refusing_many": f"IF ARRAY(TABLE numbers) && '{set(DEAD['refusing_many'])}' THEN RAISE 'refused'; END IF",
+    "failing_on_all": "ASSERT EXISTS (TABLE healed)",
+    "failing_on_one": f"ASSERT {GUILTY} NOT IN (TABLE numbers)",
+    "failing_on_many": f"ASSERT NOT ARRAY(TABLE numbers) && '{set(DEAD['failing_on_many'])}'",
     "refusing_batches": f"IF (SELECT count(*) FROM added) > {BATCH_MAX} THEN RAISE 'too many'; END IF",
     "breaking_on_one": f"IF {GUILTY} IN (TABLE numbers) THEN PERFORM pg_terminate_backend(pg_backend_pid()); END IF",
 }
@@ -142,6 +197,7 @@ async def postgres_row(directory, request, script):
     query(
         url,
         f"""CREATE TABLE r (time timestamptz, publisher text, sequence bigint, n bigint, attributes jsonb);
+        CREATE TABLE healed ();
         CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$;
         CREATE TRIGGER t AFTER INSERT ON r REFERENCING NEW TABLE AS added EXECUTE FUNCTION f()""",
     )
@@ -167,16 +223,20 @@ async def postgres_row(directory, request, script):
         settings = {"url": through, "table": "r", "columns": {"n": "bigint"}}
         stored = lambda: [n for (n,) in query(url, "SELECT n FROM r")]  # noqa: E731
         async with sink_row(directory, script, stored, postgres=settings) as row:
-            yield row
+            yield row._replace(heal=lambda: query(url, "INSERT INTO healed DEFAULT VALUES"))
 
 
 ROWS = {"webhook": webhook_row, "apprise": apprise_row, "ngsi": ngsi_row, "kafka": kafka_row, "postgres": postgres_row}
-HIDDEN = {("kafka", "breaking_on_one")}
-"""librdkafka owns its connections, and reports a broken one like any outage. This cell would repeat "down"."""
+ROWS["push"] = push_row
+HIDDEN = {("kafka", fault) for fault in ("breaking_on_one", "failing_on_all", "failing_on_one", "failing_on_many")}
+"""librdkafka reports a broken connection or a server's error like any outage. These cells would repeat "down"."""
+HIDDEN |= {("push", fault) for fault in DOUBTS}  # it does not probe: the server itself writes all of its messages
 QUICK = {
     ("webhook", "overflowing"),
     ("webhook", "breaking_on_one"),
+    ("webhook", "failing_on_one"),
     ("kafka", "refusing_several"),
+    ("postgres", "refusing_all"),
     ("postgres", "not_answering"),
 }
 
@@ -187,7 +247,7 @@ QUICK = {
     [
         pytest.param(kind, fault, marks=() if (kind, fault) in QUICK else pytest.mark.slow)
         for kind in ROWS
-        for fault in FAULTS
+        for fault in (*FAULTS, *DOUBTS)
         if (kind, fault) not in HIDDEN
     ],
 )

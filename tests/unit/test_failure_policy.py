@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.failure_policy import BREAKS_MAX, FailurePolicy
+from cluster.failure_policy import BREAKS_MAX, DOUBT_S, REFUSALS_MAX, UNCLEAR_MAX, Evidence, FailurePolicy
 
 
 def deliver(count, respond):
@@ -45,6 +45,25 @@ def test_the_delay_doubles_follows_a_request_and_starts_again_after_a_success():
     assert delays == [1, 2, 90, 3600, 16, 32, 64, 128, 256, 300, 300]
     policy.accepted(1)
     assert policy.failed("outage", 0, 0).delay_s == 1
+
+
+def test_a_destination_that_refuses_everything_causes_dead_letters_only_slowly():
+    policy = FailurePolicy(1, (1, 300), lambda: 1.0, evidence=Evidence())
+    dead = [now_s for now_s in range(1000) if policy.failed("refused", 1, now_s).is_dead_letter]
+    assert dead[:REFUSALS_MAX] == list(range(REFUSALS_MAX))
+    assert len(dead) == REFUSALS_MAX + 1000 // DOUBT_S
+
+
+def test_items_in_doubt_are_probed_again_but_not_given_up():
+    policy = FailurePolicy(1, (1, 300), lambda: 1.0, evidence=Evidence())
+    for _ in range(UNCLEAR_MAX):
+        assert not policy.is_in_doubt
+        policy.failed("unclear", 1, 0)
+    policy.probe_failed(0)
+    assert [(policy.failed("unclear", 1, now_s).is_dead_letter, policy.tried) for now_s in (1, DOUBT_S)] == [
+        (False, 2),
+        (False, 1),
+    ]
 
 
 def test_each_item_has_its_own_time_before_the_policy_gives_up():

@@ -82,6 +82,17 @@ def test_influx_time_in_any_precision(zeros):
     assert found == {"measurement": "temp", "value": 21.5, "temp": 21.5, "time": T}
 
 
+@pytest.mark.parametrize("text", ["a\nb", "\r\n\n# c\n", "a\nair pm=9\n", "a\\\nb"])
+def test_an_influx_string_may_have_line_breaks(text):
+    found = read(f'# a="\nair,id=a s="{text}",pm=1 {T}\r\nair,id=a t="{text}" {T}\n')
+    assert (found["s"], found["t"], found["pm"], found["time"]) == (text, text, 1, T)
+
+
+def test_a_truncated_influx_string_does_not_swallow_the_next_lines():
+    found = read('air s="cut\nair pm=1\nair t="whole"\n')
+    assert (found.get("s"), found["pm"], found["t"]) == (None, 1, "whole")
+
+
 def test_influx_lines_of_one_source_are_merged():
     found = read(f"# comment\nair,id=a pm=9 {T}\nair,id=b no2=1 {T - 5}\nnot a line\nsky,id=a pm=8,uv=3 {T - 9}\n")
     plain = {name: value for name, value in found.items() if not name[0].isdecimal()}

@@ -20,7 +20,7 @@ from tests.support.metrics.pipeline_dashboard import dashboard_rows
 from tests.support.outside import needs_programs
 from tests.support.sinks import notification, query
 
-MANUAL = Path(__file__).parents[4] / "docs/reference/sinks.md"
+MANUAL = Path(__file__).parents[4] / "docs/reference/sinks-storing.md"
 
 
 def destination(url):
@@ -31,6 +31,21 @@ def test_null_characters_are_removed(store_url):
     one = notification(text="A\0", j="B\0", **{"rest\0": "C\0\\u0000\\\0"})
     assert asyncio.run(write(store_url, [one], columns={"text": "text", "j": "jsonb"})) == {}
     assert query(store_url, "SELECT text, j, attributes FROM r") == [("A", "B", {"rest": "C\\u0000\\"})]
+
+
+@pytest.mark.parametrize(
+    ("attributes", "expected"),
+    [
+        ({"j.speed": 3, "j.gusts.1.v": 6, "j.gusts.0.v": 5, "jam": 1}, {"speed": 3, "gusts": [{"v": 5}, {"v": 6}]}),
+        ({"j.0": 1, "j.1": 2}, [1, 2]),
+        ({"j.t.unit": "Cel", "j.t": 1, "j.1": 2}, {"t.unit": "Cel", "t": 1, "1": 2}),
+        ({"jam": 1}, None),
+    ],
+)
+def test_a_json_column_gets_the_nested_object_of_its_name(store_url, attributes, expected):
+    query(store_url, "CREATE TABLE r (j jsonb)")
+    asyncio.run(write(store_url, [notification(**attributes)], columns={"j": "jsonb"}))
+    assert query(store_url, "SELECT j, attributes FROM r") == [(expected, attributes)]
 
 
 def test_only_a_new_table_gets_an_index_on_its_time(store_url):

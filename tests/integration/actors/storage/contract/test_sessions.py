@@ -4,6 +4,7 @@ import random
 import sqlite3
 import threading
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from actors.storage.postgres import Ownership, Postgres
 from actors.storage.session_stores import delete_sessions, open_sessions, read_dead_letters
 from actors.storage.waiting import StoreWait, must_wait
 from cluster.connection_point import journal
+from cluster.connection_point.durable.losses import dead_letter
 from cluster.connection_point.journal import Append, DeadLetter, Discard, Recovered, SaveSession, SaveSubscription, Took
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
@@ -97,6 +99,25 @@ def test_the_oldest_dead_letters_are_deleted_at_the_limit(config):
             for letter in letters[10 * incarnation :][:10]:
                 store.write([DeadLetter(letter)])
     assert read_dead_letters(config) == letters[-16:]
+
+
+def test_a_flood_of_dead_letters_evicts_only_its_own(config):
+    def letters(client_id, count):
+        entries = [
+            SimpleNamespace(position=n, run=("p", 1, 1), sequence=n, numbers=b"", payload=b"\x80", facts=None)
+            for n in range(count)
+        ]
+        return [dead_letter(client_id, entry, 1, "rejected", "") for entry in entries]
+
+    config = replace(config, durable=replace(config.durable, dead_letter_bytes=4096))
+    few, flood = letters("hook", 10), letters("table", 200)
+    for incarnation, part in enumerate([few, flood[:100], flood[100:]]):
+        with opened(config, 0, incarnation) as store:
+            for at in range(0, len(part), 5):
+                store.write([DeadLetter(line) for line in part[at : at + 5]])
+    kept = read_dead_letters(config)
+    assert kept == few + flood[10 - len(kept) :]
+    assert 4096 < sum(map(len, kept)) <= 2 * 4096
 
 
 def test_a_fresh_start_keeps_only_the_dead_letters_and_counts_incarnations_from_one(config):
