@@ -1,4 +1,4 @@
-"""Starts, attaches to and stops a cluster that outlives the command that started it.
+"""Starts, attaches to, replaces and stops a cluster that outlives the command that started it.
 
 A cluster is detached if it has both `store.url` and `ray.address`. The coordinator's lease shows whether the cluster
 runs, so attaching and stopping need no connection to Ray. `startup/run_record.py` describes the documents involved.
@@ -36,9 +36,11 @@ from actors.startup.run_record import (
     read_record,
     request_stop,
 )
+from actors.storage.lease import read_lease, run_id
 from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.store_import import check_imported
 from actors.storage.stored_users import check_stored_users
+from actors.supervision.release import RELEASE
 from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
@@ -55,12 +57,13 @@ LAST_STEPS_S = 80.0
 """How long a stopping coordinator may take after it has released its lease, mainly to seal the matched output."""
 
 
-async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], None]) -> Broker:
+async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], None], replace: bool = False) -> Broker:
     """Start the cluster unless it is running, and return once it serves. The caller's exit does not affect it.
 
     Args:
         fresh: Discard the state of an earlier cluster.
         say: Receives progress messages and warnings, from any thread.
+        replace: Take over from the running cluster, if that is on another Ray.
 
     Raises:
         KittiwakeError: The store or Ray is unusable, the cluster did not start, or `fresh` is set and it is running.
@@ -76,6 +79,8 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
                 check_stored_users(store, config, say)
                 progress.step("looking for a running coordinator")
                 run = await _running(store, DEAD_S) or await _start(store, config, policy, fresh, progress, say)
+                if replace and run is not None and await _replace(store, config, policy, run, progress, say):
+                    run = None
         if run is not None:
             if fresh:
                 raise KittiwakeError(f"cluster {config.name!r} is running: `kittiwake stop` must precede --fresh")
@@ -84,6 +89,18 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
                 say(line)
         progress.step("waiting until the cluster serves")
         broker = await _serving(config)
+        if (
+            run is not None
+            and (running := (await broker.status()).get("coordinator"))
+            and running.get("release") != RELEASE
+        ):
+            other = (
+                f"NOT UPGRADED: the cluster runs {running.get('release', 'an earlier release')}, not {RELEASE}. "
+                "`kittiwake up --replace` upgrades it if ray.address names a second Ray cluster with this release"
+            )
+            if replace:
+                raise KittiwakeError(other)
+            say(other)
         await wait_for_receivers(broker.admin, say)
         return broker
     finally:
@@ -126,11 +143,58 @@ async def _start(
         try:
             await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
         except BaseException:
-            await asyncio.to_thread(kill_actors)
-            if (failed := read_record(store)) is not None:
-                delete_record(store, failed)
+            await _discard_start(store)
             raise
     return None
+
+
+async def _discard_start(store: SharedStore) -> None:
+    await asyncio.to_thread(kill_actors)
+    if (failed := read_record(store)) is not None:
+        delete_record(store, failed)
+
+
+async def _replace(
+    store: SharedStore,
+    config: Config,
+    policy: ScalingPolicy | None,
+    old: RunFile,
+    progress: StepProgress,
+    say: Callable[[str], None],
+) -> bool:
+    """Replace the running cluster as `startup/replacement.py` describes. Return False if it runs on this Ray."""
+    progress.step("connecting to Ray")
+    async with _connected(config) as ray:
+        from actors.startup.replacement import Replacement  # imports Ray
+        from actors.storage.upgrade import format_report
+
+        if read_lease(store.postgres).node in {node["NodeID"] for node in await asyncio.to_thread(ray.nodes)}:
+            say(f"nothing is replaced, because the cluster already runs on the Ray at {config.ray.address}")
+            return False
+        await check_start(config)
+        for line in await asyncio.to_thread(format_report, config):
+            say(Info(line))
+        join_output(config).close()
+        replacement = Replacement(config, run_id(bytes.fromhex(old.secret)))
+        for is_last in (False, True):
+            await asyncio.to_thread(kill_actors)  # those of an earlier attempt
+            try:
+                await start_cluster(ray, config, [], False, policy, None, progress, [SINKS], replacement)
+                break
+            except BaseException as error:
+                if not replacement.has_switched:
+                    await asyncio.to_thread(kill_actors)
+                    say("NOT REPLACED: the running cluster has not been changed")
+                    raise
+                if not isinstance(error, KittiwakeError):
+                    raise  # after Ctrl-C, the new coordinator finishes the switch by itself
+                if is_last:
+                    await _discard_start(store)
+                    say("NOT SERVING: the old cluster has stopped; correct the error, and run `kittiwake up`")
+                    raise
+                say(f"{error}; trying once more")
+    say(Info(f"replaced the running cluster {config.name!r}; you can now stop its former Ray"))
+    return True
 
 
 @contextlib.asynccontextmanager
@@ -208,8 +272,6 @@ async def stop_detached(config: Config, say: Callable[[str], None]) -> None:
 
 async def _wait_for_stop(store: SharedStore, run: RunFile) -> bool:
     """Wait while a coordinator is stopping the cluster, and return whether it has finished."""
-    from actors.storage.lease import read_lease
-
     begun_s = changed_s = time.monotonic()
     seen = None
     while (now := await asyncio.to_thread(read_record, store)) is not None and now.secret == run.secret:

@@ -21,7 +21,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -39,6 +39,7 @@ from actors.storage import output_lock
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import check_stored_users
 from actors.storage.users_file import UsersFile
+from actors.supervision.release import RELEASE
 from actors.supervision.spares import PREFIX
 from actors.supervision.supervisor import STOP_S
 from autoscaler.grid import Grid
@@ -52,6 +53,9 @@ from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR
 from cluster.messages.documents import ClusterStatus
 from cluster.readings.devices import with_devices
+
+if TYPE_CHECKING:
+    from actors.startup.replacement import Replacement
 
 __all__ = [
     "Broker",
@@ -315,12 +319,14 @@ async def start_cluster(
     users: UsersFile | None,
     progress: StepProgress,
     awaited: Sequence[str] = (),
+    replacement: Replacement | None = None,
 ) -> tuple[Broker, RunFile]:
     """Start the coordinator on a connected Ray, and wait until the cluster serves. Raises KittiwakeError.
 
     Args:
         actors: Receives the coordinator's actor as soon as it exists, so that the caller can end it after a failure.
         users: None if the users are in the store.
+        replacement: Names a running cluster, which is stopped once the new processes are ready.
     """
     from actors.supervision.coordinator import CoordinatorActor
     from actors.supervision.node_watch import reachable_node
@@ -331,12 +337,18 @@ async def start_cluster(
     secret = secrets.token_bytes(32)
     host = config.ray.lane_host or (LOOPBACK if own else None)
     first = []
-    progress.step("starting the coordinator")
+    subject, predecessor = "the coordinator" if replacement is None else "the new cluster", ""
     try:
-        nodes = await asyncio.to_thread(list_nodes, config.ray.cpus_per_role) if config.is_detached else []
-        options = actor_options(COORDINATOR, config, own, max_restarts=-1, near=await reachable_node(nodes))
+        if replacement is None:
+            progress.step("starting the coordinator")
+            nodes = await asyncio.to_thread(list_nodes, config.ray.cpus_per_role) if config.is_detached else []
+            near = await reachable_node(nodes)
+        else:
+            progress.step("waiting until the new Ray has CPUs for all processes")
+            near, *planned = await replacement.plan()
+        options = actor_options(COORDINATOR, config, own, max_restarts=-1, near=near)
         encoded = None if policy is None else msgspec.json.encode(policy)
-        arguments = (msgspec.json.encode(config), secret, host, own, encoded)
+        arguments = (msgspec.json.encode(config), secret, host, own, encoded, RELEASE)
         coordinator = ray.remote(CoordinatorActor).options(**options).remote(*arguments)
         actors.append(coordinator)
         if own:
@@ -348,9 +360,14 @@ async def start_cluster(
                 options = actor_options(name, config, own)
                 first.append((name, ray.remote(RoleActor).options(**options).remote(config.output.path is not None)))
                 (first[-1][1].warm if config.starts_shared else first[-1][1].begin).remote()
+        if replacement is not None:
+            progress.step("loading the new processes")
+            first = await replacement.warm_up(coordinator, planned)
+            progress.step("waiting for the old cluster to stop")
+            predecessor, replacement.has_switched = replacement.predecessor, True
         patience_s = config.ray.start_timeout_s
         async with asyncio.timeout(patience_s):
-            address = await coordinator.start.remote(fresh, first, awaited)
+            address = await coordinator.start.remote(fresh, first, awaited, predecessor)
         run = RunFile(
             config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
         )
@@ -370,9 +387,9 @@ async def start_cluster(
         what = f"the cluster is not up, and nothing has changed for {config.ray.start_timeout_s} s"
         raise KittiwakeError(f"{what} while {progress.what}") from error
     except ray.exceptions.RayTaskError as error:
-        raise KittiwakeError(f"the coordinator did not start: {error.cause}") from error
+        raise KittiwakeError(f"{subject} did not start: {error.cause}") from error
     except (ray.exceptions.RayError, ValueError) as error:
-        raise KittiwakeError(f"the coordinator did not start: {error}") from error
+        raise KittiwakeError(f"{subject} did not start: {error}") from error
     broker = broker_of(config, admin, status)
     return broker, msgspec.structs.replace(run, endpoints=broker.endpoints)
 

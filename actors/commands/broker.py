@@ -88,7 +88,16 @@ RAY_IS_GONE = (
     is_flag=True,
     help="Exit as soon as the cluster serves, and leave it running. Requires store.url and ray.address.",
 )
-def up(config_path: str | None, port: int | None, directory: str | None, fresh: bool, detach: bool) -> None:
+@click.option(
+    "--replace",
+    "replaces",
+    is_flag=True,
+    help="Take over from the running cluster with one short stop, for example to upgrade it. Requires store.url, and "
+    "the ray.address of a second Ray cluster. It is safe to repeat.",
+)
+def up(
+    config_path: str | None, port: int | None, directory: str | None, fresh: bool, detach: bool, replaces: bool
+) -> None:
     """Start a cluster and run it until SIGINT (Ctrl-C) or SIGTERM. A second signal skips the clean shutdown.
 
     SIGHUP applies a changed configuration file, as `kittiwake reload` does.
@@ -109,6 +118,8 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     """
     from actors.reloading import ignoring_hangups
 
+    if replaces and fresh:
+        raise click.UsageError("--replace keeps the cluster's state, and --fresh discards it: give only one")
     path = given_config(config_path)
     config = placed(load_config(path), path, port, directory)
     click.get_current_context().with_resource(logging_to_stderr(config.log))
@@ -123,9 +134,10 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     try:
         with ignoring_hangups():
             if config.is_detached:
-                run(lambda signals: _up_detached(site, signals, fresh, detach, file))
-            elif detach:
-                raise click.UsageError("--detach requires store.url and ray.address in the configuration")
+                run(lambda signals: _up_detached(site, signals, fresh, detach, file, replaces))
+            elif detach or replaces:
+                option = "--replace" if replaces else "--detach"
+                raise click.UsageError(f"{option} requires store.url and ray.address in the configuration")
             else:
                 run(lambda signals: _up(site, signals, fresh, path, file))
     except Interrupted:
@@ -256,7 +268,9 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         await _watch(config, broker)
 
 
-async def _up_detached(site: Site, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile) -> None:
+async def _up_detached(
+    site: Site, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile, replaces: bool
+) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.detached import start_or_attach
     from actors.reloading import reloading
@@ -266,7 +280,7 @@ async def _up_detached(site: Site, signals: SignalHandlers, fresh: bool, detach:
     config, begun_s = site.config, time.monotonic()
     if config.web.enabled:
         check_files(config)
-    broker = await start_or_attach(config, fresh=fresh, say=report)
+    broker = await start_or_attach(config, fresh=fresh, say=report, replace=replaces)
     signals.arm()
     _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
     status = await _settled_status(config, broker)

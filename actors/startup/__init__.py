@@ -11,6 +11,7 @@ progress       reports slow steps
 run_files      the registry of the clusters that run on this machine
 addresses      the addresses at which clients reach a running cluster
 run_record     finds a detached cluster through the store
+replacement    prepares the processes that replace a running detached cluster
 ray_facts      queries the nodes of a Ray cluster, and ends its actors
 services       detects and stops systemd services
 """

@@ -3,8 +3,10 @@
 Such a detached cluster keeps three documents in the store:
 
     run      its `RunFile`, with the secret and the settings. The coordinator writes it, and deletes it on shutdown.
-    stop     the id of a run that `kittiwake stop` wants to end. The coordinator polls it.
+    stop     the id of a run that `kittiwake stop` or a replacement wants to end. The coordinator polls it.
     launch   a lock, held by the command that is starting the cluster or cleaning up after it
+
+These documents and the lease are a contract between releases, because `kittiwake up --replace` relies on them.
 
 The coordinator's current address is in its lease. Each machine caches the record and the address in `run.json`, so
 commands reach a running coordinator even while the store is unreachable.
@@ -26,10 +28,11 @@ from actors.startup.run_files import RunFile, forget_run_file, write_run_file
 from actors.storage.database import StoreError
 from actors.storage.lease import run_id
 from actors.storage.shared_store import SharedStore, open_store
+from actors.supervision.succession import STOP
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 
-RUN, STOP, LAUNCH = "run", "stop", "launch"
+RUN, LAUNCH = "run", "launch"
 POLL_S = 0.25
 RENEW_S = 1.0
 ABANDONED_S = 15.0

@@ -15,7 +15,7 @@ import ray
 
 from actors.runtime.following import announce
 from actors.runtime.shell import Shell
-from actors.runtime.start import start_coordinator
+from actors.runtime.start import close_clients, start_coordinator
 from actors.storage.lease import Candidate
 from actors.storage.session_stores import delete_sessions
 from actors.storage.start_check import replace_damaged_state
@@ -23,6 +23,7 @@ from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
 from actors.supervision.processes import actor_class, actor_options, leave, list_nodes
+from actors.supervision.release import RELEASE
 from actors.supervision.roles import RoleActor
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
@@ -38,8 +39,6 @@ if TYPE_CHECKING:
     from actors.supervision.autoscaling import Autoscaling
     from actors.supervision.growing import Growth
 
-GOODBYE_S = 1.0
-"""How long to wait for connection points to acknowledge the shutdown notice."""
 CALM_S = 10.0
 """The longest that a new coordinator delays its standby to leave the CPU to a recovery."""
 METRICS_PORT_S = 0.2
@@ -111,7 +110,12 @@ class ActiveCoordinator:
         self._machine = Coordinator(
             settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited, can_share=True
         )
-        self._machine.process = {"pid": self.process.pid, "host": self.process.host, "incarnation": incarnation}
+        self._machine.process = {
+            "pid": self.process.pid,
+            "host": self.process.host,
+            "incarnation": incarnation,
+            "release": RELEASE,
+        }
         self._machine.resources = lambda: (usable_cores()[0], *usable_memory())
         host, port = self.process.host, 0
         if running_on:
@@ -191,7 +195,9 @@ class ActiveCoordinator:
         async def start(actor: Any, peer: Peer, number: int, client_address: str, process: str) -> None:
             reloads = self._machine.reloads
             config = msgspec.json.encode(reloads.config) if reloads.changes else self._config
-            await actor.start.remote(peer, number, config, self._secret, address, self._host, client_address, process)
+            await actor.start.remote(
+                peer, number, config, self._secret, address, self._host, client_address, process, RELEASE
+            )
 
         self._succession.begin(address, shell.store_wait)
         self._supervisor = RaySupervisor(shell, self._store, self._make_process, start, address[0], self._spares)
@@ -282,10 +288,7 @@ class ActiveCoordinator:
         self._nodes.close()
         if self._services is not None:
             await self._services.close()
-        self._shell.perform(self._machine.stop())
-        deadline = asyncio.get_running_loop().time() + GOODBYE_S
-        while self._shell.held_bytes() and asyncio.get_running_loop().time() < deadline:
-            await asyncio.sleep(0.01)
+        await close_clients(self._machine, self._shell)
         await self._succession.end()
         await self._supervisor.close(self._machine.processes())
         await self._shell.stop()

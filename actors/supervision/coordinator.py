@@ -35,9 +35,11 @@ from actors.supervision.processes import (
     nodes_alive,
     prepare_process,
 )
+from actors.supervision.release import RELEASE, check_release
 from actors.supervision.standby import NAMES
 from actors.supervision.succession import Succession
 from cluster.config import Config, config_from
+from cluster.errors import KittiwakeError
 
 if TYPE_CHECKING:
     from actors.supervision.active_coordinator import ActiveCoordinator
@@ -83,9 +85,19 @@ class CoordinatorActor:
         host: The address to listen on, or None for the node's address.
         own: Whether Ray was started only for this cluster.
         policy: The scaling policy as JSON, or None for no autoscaler.
+        release: The release of the launcher. A process of another release never becomes active.
     """
 
-    def __init__(self, config: bytes, secret: bytes, host: str | None, own: bool, policy: bytes | None = None) -> None:
+    def __init__(
+        self,
+        config: bytes,
+        secret: bytes,
+        host: str | None,
+        own: bool,
+        policy: bytes | None = None,
+        release: str = RELEASE,
+    ) -> None:
+        self._release = release
         self._arguments = config, secret, host, own, policy
         self._settings = config_from(msgspec.json.decode(config))
         start_logging(self._settings.log, "coordinator")
@@ -101,8 +113,14 @@ class CoordinatorActor:
         actor = ray.get_runtime_context().current_actor
         threading.Thread(target=_have_resumed, args=(actor, self._succession), daemon=True).start()
 
+    async def prepare(self) -> None:
+        """Load everything that `start` needs in a detached cluster."""
+        check_release(self._release)
+        await asyncio.to_thread(importlib.import_module, "actors.cluster_services")
+        await self._prepare()
+
     async def start(
-        self, fresh: bool, first: Sequence[tuple[str, Any]] = (), awaited: Sequence[str] = ()
+        self, fresh: bool, first: Sequence[tuple[str, Any]] = (), awaited: Sequence[str] = (), predecessor: str = ""
     ) -> tuple[str, int]:
         """Start the cluster as its first coordinator, and return the address that broker processes dial.
 
@@ -110,9 +128,11 @@ class CoordinatorActor:
             fresh: Discard an earlier cluster's state instead of restoring its view and sizes.
             first: Names and actors of the processes that the launcher started for the first slices.
             awaited: The receivers that the launcher runs, for which publishers wait.
+            predecessor: See `Succession.take_first`.
         """
+        check_release(self._release)
         self._is_first = True
-        await self._succession.take_first()
+        await self._succession.take_first(predecessor)
         return await self._begin(fresh=fresh, running_on=False, first=first, awaited=awaited)
 
     async def resume(self) -> None:
@@ -121,6 +141,11 @@ class CoordinatorActor:
             self._resuming = asyncio.get_running_loop().create_task(self._resume())
 
     async def _resume(self) -> None:
+        try:
+            check_release(self._release)
+        except KittiwakeError as error:
+            log.error("this coordinator cannot take over: %s", error)
+            return  # if the process exited, Ray would restart it without end
         try:
             if await self._succession.follow(self._prepare):
                 await self._begin(fresh=False, running_on=True)
@@ -174,7 +199,7 @@ class CoordinatorActor:
         options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node, on=only)
         if not reserves_cpu:
             options["num_cpus"] = 0
-        return actor_class(CoordinatorActor).options(**options).remote(*self._arguments)
+        return actor_class(CoordinatorActor).options(**options).remote(*self._arguments, self._release)
 
     async def stands_by(self) -> int:
         """Wait until this standby coordinator is ready to take over, and return its pid.

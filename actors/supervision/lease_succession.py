@@ -19,12 +19,12 @@ from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from actors.storage.database import StoreUnavailable
 from actors.storage.lease import Candidate, LeaseTable, read_lease, run_id
-from actors.storage.postgres import Postgres
+from actors.storage.postgres import Documents, Postgres
 from actors.storage.postgres_coordinator import BackgroundStore, PostgresCoordinatorStore
 from actors.storage.store_calls import Outage, StoreCalls
 from actors.storage.waiting import StoreWait
 from actors.supervision.remote_standby import RemoteStandby
-from actors.supervision.succession import StandbyActors
+from actors.supervision.succession import STOP, StandbyActors
 from cluster.config import Config
 from cluster.coordinator.lease import EXPIRY_MS, READ_MS, RENEW_MS, Lease, LeaseWatch
 from cluster.errors import KittiwakeError
@@ -34,6 +34,8 @@ FIRST_EXPIRY_MS = EXPIRY_MS + 2000
 """The expiry time for a cluster that is starting. It is longer, so that a running cluster's standby comes first."""
 END_S = 5.0
 """How long a stopping cluster waits for each of its last writes to the store."""
+PREDECESSOR_S = 30.0
+"""How long a cluster that is being replaced may take to stop. It is then fenced, as after a crash."""
 REDIAL_S = 0.1
 
 log = logging.getLogger("kittiwake")
@@ -55,7 +57,8 @@ class LeaseSuccession:
         self._holder = secrets.token_hex(8)
         self._outage = Outage(StoreWait(own.actor))
         self._calls = StoreCalls(self._outage)
-        self._table = LeaseTable(Postgres(config), own)
+        self._postgres = Postgres(config)
+        self._table = LeaseTable(self._postgres, own)
         self._held = Lease()
         self._renewed_s = 0.0
         self._renewing: asyncio.Task[None] | None = None
@@ -75,15 +78,22 @@ class LeaseSuccession:
             lease = StoreWait(self._own.actor).retry(lambda: read_lease(postgres), threading.Event())
         return lease.run == self._run
 
-    async def take_first(self) -> None:
+    async def take_first(self, predecessor: str = "") -> None:
         def read() -> Lease:
             lease = self._table.read()
+            if predecessor and is_ending(lease) and time.monotonic() > deadline:
+                return lease._replace(released=True)
             return lease._replace(released=lease.released and not lease.run)  # a handover is meant for the standby
 
+        def is_ending(lease: Lease) -> bool:
+            return lease.run in ("", predecessor)  # a cluster that is shutting down still renews, with an empty run
+
         await self._calls.submit(self._table.create)
+        if predecessor:
+            await self._calls.submit(lambda: Documents(self._postgres).put(STOP, predecessor.encode()))
+        deadline = time.monotonic() + PREDECESSOR_S
         first = await self._calls.submit(read)
-        # A cluster that is shutting down still renews, with an empty run, and is waited for.
-        if not await self._compete(read, LeaseWatch(FIRST_EXPIRY_MS), lambda lease: lease == first or not lease.run):
+        if not await self._compete(read, LeaseWatch(FIRST_EXPIRY_MS), lambda one: one == first or is_ending(one)):
             raise KittiwakeError(f"another cluster named {self._config.name!r} is running on this store")
 
     async def follow(self, prepare: Callable[[], Awaitable[None]]) -> bool:

@@ -71,7 +71,8 @@ class LockSuccession:
     def is_running(self) -> bool:
         return self._last_node() is not None
 
-    async def take_first(self) -> None:
+    async def take_first(self, predecessor: str = "") -> None:
+        assert not predecessor, "only a cluster with a store can be replaced"
         if not await self._lock.take(TAKE_S):
             raise KittiwakeError(f"{self._directory}: the coordinator of another cluster runs there")
 

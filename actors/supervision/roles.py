@@ -21,7 +21,8 @@ import msgspec
 
 from actors.logs import start_logging, write_summaries
 from actors.supervision.processes import leave, node_address, prepare_process
-from cluster.config import config_from
+from actors.supervision.release import RELEASE, check_release
+from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
@@ -48,6 +49,24 @@ def _load_matcher() -> None:
 
 def _load_output() -> None:
     importlib.import_module("actors.storage.output_writer")  # needs pyarrow
+
+
+def _check_machine(config: Config) -> None:
+    """Raise KittiwakeError if this machine lacks a certificate or token that a slice needs, or access to the store."""
+    from actors.listener.certificate_files import TlsOptions, read_certificate
+    from actors.monitoring.exporter import read_token
+    from actors.runtime.lane_sockets import lane_context
+    from actors.storage.shared_store import open_store
+
+    for key, port in config.ports.items():
+        if port.tls is not None:
+            read_certificate(port.tls, f"{key}.tls", TlsOptions.of(port))
+    if config.lanes.tls is not None:
+        lane_context(config.lanes.tls, server=True)
+    if config.metrics.enabled:
+        read_token(config.metrics)
+    with open_store(config):
+        importlib.import_module("actors.storage.postgres_sessions")
 
 
 class RoleActor:
@@ -82,8 +101,10 @@ class RoleActor:
         host: str | None,
         client_address: str,
         process: str = "",
+        release: str = RELEASE,
     ) -> None:
         """Start a slice in this process: open its ports and join the cluster. `process` is `Spawn.process`."""
+        check_release(release)  # before the slice opens its store
         settings = config_from(msgspec.json.decode(config))
         if not self._layers:
             start_logging(settings.log, process or str(peer), is_shared=bool(process))
@@ -132,6 +153,15 @@ class RoleActor:
 
     async def warm(self) -> None:
         """Preload the modules of all layers. Idempotent."""
+        await self._load()
+
+    async def prepare(self, config: bytes, release: str) -> None:
+        """Like `warm`, but raise KittiwakeError if no slice of this detached cluster could start here."""
+        check_release(release)
+        try:
+            await asyncio.to_thread(_check_machine, config_from(msgspec.json.decode(config)))
+        except KittiwakeError as error:
+            raise KittiwakeError(f"on {node_address()}: {error}") from error
         await self._load()
 
     async def _load(self) -> None:

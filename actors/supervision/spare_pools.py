@@ -15,6 +15,13 @@ CLOSE_S = 5.0
 """How long a stopping cluster waits for Ray to confirm that the spares are killed."""
 
 
+def _by_node(spares: Iterable[tuple[str, Any]]) -> dict[str, list[tuple[str, Any]]]:
+    by_node: dict[str, list[tuple[str, Any]]] = {}
+    for name, actor in spares:
+        by_node.setdefault(node_of(name), []).append((name, actor))
+    return by_node
+
+
 class SparePools:
     """The pools of spare processes by Ray node id. The id "" stands for any node.
 
@@ -35,15 +42,16 @@ class SparePools:
         first: Iterable[tuple[str, Any]] = (),
     ) -> None:
         self._created = 0
+        started = _by_node(first)
 
         def new_pool(node: str, count: int) -> Spares:
             self._created += 1  # a node's next pool must not reuse the names of spares that became slices
             tag = f"{incarnation}.{self._created}"
-            return Spares(count, tag, lambda name: make(name, node), kill, calm, node=node)
+            return Spares(count, tag, lambda name: make(name, node), kill, calm, started.pop(node, ()), node)
 
         self._new_pool = new_pool
-        self._anywhere = Spares(count, incarnation, lambda name: make(name, ""), kill, calm, first)
-        self._pools: dict[str, Spares] = {}
+        self._anywhere = Spares(count, incarnation, lambda name: make(name, ""), kill, calm, started.pop("", ()))
+        self._pools = {node: new_pool(node, 0) for node in list(started)}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_open = False
 
@@ -56,9 +64,7 @@ class SparePools:
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
         """Adopt the spares that the previous coordinator left behind, and allow the pools to be filled."""
-        by_node: dict[str, list[tuple[str, Any]]] = {}
-        for name, actor in found:
-            by_node.setdefault(node_of(name), []).append((name, actor))
+        by_node = _by_node(found)
         self._anywhere.begin(by_node.pop("", []))
         for node, spares in by_node.items():
             self._pools[node] = self._new_pool(node, len(spares))

@@ -86,7 +86,7 @@ class Spares:
     @property
     def warm(self) -> int:
         """The number of spare processes that have finished loading."""
-        return sum(spare.warm for spare in self._spares.values())
+        return len(self._first) + sum(spare.warm for spare in self._spares.values())
 
     def resize(self, count: int) -> None:
         """Change the size of the pool. Surplus spares are killed, newest first; missing ones start once it is calm."""
@@ -130,8 +130,9 @@ class Spares:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        spares, self._spares = self._spares, {}
-        await asyncio.gather(*(self._end(spare.actor) for spare in spares.values()))
+        actors = [*(actor for _, actor in self._first), *(spare.actor for spare in self._spares.values())]
+        self._first, self._spares = [], {}
+        await asyncio.gather(*map(self._end, actors))
 
     async def _end(self, actor: Any) -> None:
         with contextlib.suppress(Exception):  # it may already be dead

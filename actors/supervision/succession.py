@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from actors.storage.store import StateStore
     from actors.storage.waiting import StoreWait
 
+STOP = "stop"
+"""The document in the store that names the run of a detached cluster that should stop."""
+
 
 class StandbyActors(NamedTuple):
     """The callbacks with which an election manages its standbys. `find`, `make`, `kill` and `names` block on Ray."""
@@ -46,8 +49,12 @@ class Succession(Protocol):
         """Return whether this launch of the cluster has had a coordinator and has not stopped. Blocking."""
         ...
 
-    async def take_first(self) -> None:
-        """Become the first coordinator of a launch. Raises KittiwakeError if another cluster is running."""
+    async def take_first(self, predecessor: str = "") -> None:
+        """Become the first coordinator of a launch. Raises KittiwakeError if another cluster is running.
+
+        Args:
+            predecessor: The run id of a detached cluster, which is asked to stop and is waited for.
+        """
         ...
 
     async def follow(self, prepare: Callable[[], Awaitable[None]]) -> bool:

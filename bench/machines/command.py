@@ -29,6 +29,7 @@ import contextlib
 import inspect
 import itertools
 import json
+import resource
 import sys
 import tempfile
 import time
@@ -37,11 +38,12 @@ from pathlib import Path
 from typing import Any
 
 from bench.common.environment import environment
-from bench.machines import faults
+from bench.common.process import run
+from bench.machines import faults, upgrade
 from bench.machines.capture import Capture
 from bench.machines.clients import MARKER, Clients
 from bench.machines.hosts import BRIDGE_ADDRESS, Host, isolate
-from bench.machines.site import Site, install, start_cluster
+from bench.machines.site import Site, install, missing_from_output, start_cluster
 from cluster.errors import KittiwakeError
 
 STABLE_S = 3.0
@@ -50,7 +52,10 @@ WRONG = ("lost", "duplicated", "out_of_order")
 
 def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        "bench.machines", description=inspect.cleandoc(__doc__), formatter_class=argparse.RawTextHelpFormatter
+        "bench.machines",
+        description=inspect.cleandoc(__doc__),
+        epilog=upgrade.__doc__,
+        formatter_class=argparse.RawTextHelpFormatter,
     )
     parser.add_argument("--faults", type=int, default=33, help="how many faults of the standard schedule to inject")
     parser.add_argument(
@@ -58,7 +63,21 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         help="faults as KIND:HOST,...; HOST is head (the default), node1, node2, node3 or coordinator\n"
         f"KIND is one of {', '.join(faults.KINDS)}",
     )
-    parser.add_argument("--hold", type=float, default=15.0, help="the shortest duration of a fault, in seconds")
+    parser.add_argument("--upgrade", action="store_true", help="measure upgrades instead of faults; see below")
+    parser.add_argument("--devices", type=int, default=1000, help="with --upgrade, the size of the mixed fleet")
+    parser.add_argument(
+        "--sessions",
+        type=int,
+        default=10_000,
+        help="with --upgrade, persistent sessions; those beyond the fleet's are offline",
+    )
+    parser.add_argument("--previous", type=Path, help="with --upgrade, a checkout of the release that runs first")
+    parser.add_argument(
+        "--hold",
+        type=float,
+        default=15.0,
+        help="the shortest duration of a fault, or the time before an upgrade, in seconds",
+    )
     parser.add_argument("--timeout", type=float, default=120.0, help="how long to wait for each step, in seconds")
     parser.add_argument("--logs", type=Path, help="a new folder in which to keep the hosts' logs and disks")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
@@ -91,7 +110,7 @@ class Trial:
             marks.append(self._ledger.mark())
             print(rows[-1], file=sys.stderr)
         self._wait_for_service()
-        missing = self._clients.finish(self._options.timeout) | {"output": self._missing_from_output()}
+        missing = self._clients.finish(self._options.timeout) | {"output": missing_from_output(site, self._ledger)}
         marks[-1] = self._ledger.mark()
         for (subscriber, publisher), stream in self._ledger.streams.items():
             if stream.repeats:
@@ -170,15 +189,6 @@ class Trial:
                 raise TimeoutError(f"timed out waiting until {what}; the last status was {json.dumps(self._status)}")
             time.sleep(interval_s)
 
-    def _missing_from_output(self) -> int:
-        """Stop the cluster, verify the matched output, and count the acknowledged readings that it lacks."""
-        first, *_, last = self._site.nodes
-        self._site.kittiwake(first, "stop")
-        self._site.kittiwake(last, "output", "verify")
-        lines = self._site.kittiwake(last, "output", "tail", "-n", "10000000").splitlines()
-        stored = {(row["source"], row["n"]) for row in (json.loads(line)["attributes"] for line in lines)}
-        return sum((name, n) not in stored for name, count in self._ledger.mark().items() for n in range(count))
-
 
 def _is_whole(status: dict[str, Any], node_count: int) -> bool:
     machines = [row for row in status["machines"] if row["state"] == "up" and row["cpus"]]
@@ -190,20 +200,30 @@ def _is_whole(status: dict[str, Any], node_count: int) -> bool:
 
 
 def has_failed(results: dict[str, Any]) -> bool:
+    if any([*(results[key] for key in WRONG), *results["missing"].values()]):
+        return True
+    if "upgrades" in results:
+        return bool(results["fleet_faults"] or (results["wills"] and not results["wills_excused"]))
     between, control = results["capture"]["between_machines"], results["capture"]["to_postgresql"]
     is_blind = not between["bytes"] or not control["readings"]  # a failed tcpdump finds no readings either
-    return any([*(results[key] for key in WRONG), *results["missing"].values(), between["readings"], is_blind])
+    return bool(between["readings"] or is_blind)
 
 
 def main() -> int:
     options = parse_arguments(sys.argv[1:])
     isolate("bench.machines", sys.argv[1:])
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     described = environment()
     clients = Clients()
     with contextlib.ExitStack() as stack:
         work = options.logs or Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         work.mkdir(exist_ok=options.logs is None)
-        site = stack.enter_context(install(work.resolve(), has_standby="failover" in (options.plan or "")))
-        results = Trial(site, clients, options).run() | described
+        has_standby = "failover" in (options.plan or "")
+        site = stack.enter_context(install(work.resolve(), has_standby=has_standby, boots=not options.upgrade))
+        if options.upgrade:
+            results = run(upgrade.UpgradeTrial(site, clients, options).run()) | described
+        else:
+            results = Trial(site, clients, options).run() | described
     print(json.dumps(results, indent=None if options.json else 2))
     return int(has_failed(results))

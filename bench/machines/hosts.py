@@ -6,6 +6,7 @@ visible from outside or outlives it.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import shlex
@@ -59,6 +60,17 @@ def enter_client_network() -> None:
 def _ip(*lines: str, inside: int | None = None) -> None:
     prefix = [] if inside is None else ["nsenter", "--net", f"--target={inside}"]
     subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(lines), text=True, check=True)
+
+
+def descendants(processes: Sequence[subprocess.Popen[bytes]]) -> list[int]:
+    """Return the pids of these results of `Host.start` and of their descendants, parents first."""
+    return [pid for process in processes if process.poll() is None for pid in process_tree(process.pid)]
+
+
+def kill(pids: Sequence[int]) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 class Host:
@@ -132,12 +144,13 @@ class Host:
             raise RuntimeError(f"`{shlex.join(command)}` failed on {self.name}: {done.stdout}{done.stderr}")
         return done.stdout
 
-    def start(self, *command: str) -> None:
+    def start(self, *command: str) -> subprocess.Popen[bytes]:
         """Run a command in the background, and append its output to the host's log."""
         with self._log.open("ab") as log:
             self._processes.append(
                 subprocess.Popen(self._inside(command), env=self._environment, stdout=log, stderr=log)
             )
+        return self._processes[-1]
 
     def _inside(self, command: Sequence[str]) -> list[str]:
         namespaces = ("--net", "--pid", "--mount", "--uts")

@@ -67,10 +67,14 @@ class Ledger:
                     counts["redelivered" if redelivered or number in self.sent[name].resent else "duplicated"] += 1
         return counts
 
-    def pause_s(self, begin: float, end: float) -> float:
-        """Return the longest gap, between `begin` and `end`, in the readings of one publisher at one subscriber."""
+    def pause_s(self, begin: float, end: float, pairs: Iterable[tuple[str, str]] = ()) -> float:
+        """Return the longest gap, between `begin` and `end`, in the readings of one publisher at one subscriber.
+
+        Args:
+            pairs: The subscribers and publishers to consider. Default: all.
+        """
         longest = 0.0
-        for stream in self.streams.values():
+        for stream in (self.streams[pair] for pair in pairs or self.streams):
             times = [begin, *(one for one in list(stream.arrivals.values()) if begin < one < end), end]
             longest = max(longest, *(later - earlier for earlier, later in itertools.pairwise(times)))
         return longest

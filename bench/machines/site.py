@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+import json
 import os
 import re
 import secrets
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -20,10 +22,12 @@ import yaml
 
 from actors.admin_client import read_status
 from actors.monitoring.machine_loss import loss_risks
+from actors.process_table import command_of
 from bench.common.brokers import THIS_CHECKOUT, inside
 from bench.common.servers import START_S, PostgresServer, S3Server, find_program, redis_server, s3_server, serving
 from bench.machines.clients import SDK_PORT, USER
-from bench.machines.hosts import BRIDGE_ADDRESS, PUBLIC_ADDRESS, Host
+from bench.machines.hosts import BRIDGE_ADDRESS, COMMAND_S, PUBLIC_ADDRESS, Host, descendants
+from bench.machines.ledger import Ledger
 from cluster.config import load_config
 
 CONFIGS = THIS_CHECKOUT / "configs"
@@ -32,6 +36,26 @@ NODE_CPUS = 8
 """The cores that each node reports to Ray. The hosts really share this machine's cores."""
 HEAD_OPTIONS = ("--head", "--num-cpus=0", "--include-dashboard=false")
 RAY_OPTIONS = ("--block", "--object-store-memory=80000000")
+BESIDE_OPTIONS = ("--min-worker-port=0", "--max-worker-port=0", "--dashboard-agent-listen-port=0")
+"""With these options, a Ray node uses free ports instead of those that another node on its machine may have."""
+
+
+@dataclass
+class RayCluster:
+    """One of the Ray clusters that follow each other on the hosts, and the code that it runs."""
+
+    number: int = 0
+    checkout: Path = THIS_CHECKOUT
+    processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
+
+    @property
+    def prefix(self) -> list[str]:
+        """The words before a command that make it use `checkout`."""
+        return ["env", f"PYTHONPATH={inside(self.checkout)['env']['PYTHONPATH']}"]
+
+    def actors(self) -> list[int]:
+        """Return the pids of the coordinators, slices and spares."""
+        return [pid for pid in descendants(self.processes) if re.match(r"ray::\w+Actor", command_of(pid))]
 
 
 @dataclass
@@ -48,20 +72,45 @@ class Site:
     s3: S3Server
     redis: str
     password: str = ""
+    ray: RayCluster = field(default_factory=RayCluster)
+
+    @property
+    def ray_address(self) -> str:
+        return f"{self.head.address}:{RAY_PORT + self.ray.number}"
 
     def boot(self, host: Host) -> None:
         """Boot a host with an empty disk and start Ray, which is restarted whenever it exits, as systemd would."""
         host.boot(self.image)
+        self._start_ray(host)
+
+    def use_ray(self, ray: RayCluster) -> None:
+        """Point the hosts' configuration to another Ray cluster, and start it there unless it is running."""
+        self.ray, is_running = ray, bool(ray.processes)
+        config = yaml.safe_load((self.image / "machines.yaml").read_text())
+        config["ray"]["address"] = self.ray_address
+        for host in (self.head, *self.nodes):
+            (host.disk / "machines.yaml").write_text(yaml.safe_dump(config))
+            if not is_running:
+                self._start_ray(host)
+
+    def _start_ray(self, host: Host) -> None:
+        number = self.ray.number
         ray = ["ray", "start", *RAY_OPTIONS, f"--node-ip-address={host.address}"]
+        ray += [*BESIDE_OPTIONS, f"--temp-dir={host.home}/ray{number}"] if number else []
         if host is self.head:
-            ray = ["env", f"RAY_REDIS_ADDRESS={self.redis}", "RAY_external_storage_namespace=city", *ray, *HEAD_OPTIONS]
+            variables = [f"RAY_REDIS_ADDRESS={self.redis}", f"RAY_external_storage_namespace=city-{number}"]
+            ray = [*variables, *ray, *HEAD_OPTIONS, f"--port={RAY_PORT + number}"]
         else:
-            ray += [f"--address={self.head.address}:{RAY_PORT}", f"--num-cpus={NODE_CPUS}"]
-        host.start("sh", "-c", 'while :; do "$@"; sleep 1; done', "sh", *ray)
+            ray += [f"--address={self.ray_address}", f"--num-cpus={NODE_CPUS}"]
+        again = 'while :; do "$@"; sleep 1; done'
+        self.ray.processes.append(host.start("sh", "-c", again, "sh", *self.ray.prefix, *ray))
+
+    def command(self, *arguments: str) -> list[str]:
+        return [*self.ray.prefix, sys.executable, "-m", "actors.cli", *arguments, "--config", "machines.yaml"]
 
     def kittiwake(self, host: Host, *arguments: str) -> str:
         """Run a `kittiwake` command on a host, and return its output. Raises RuntimeError if it fails."""
-        return host.run(sys.executable, "-m", "actors.cli", *arguments, "--config", "machines.yaml")
+        return host.run(*self.command(*arguments))
 
     def status(self) -> dict[str, Any]:
         """Return the cluster's status and its `risks`, more cheaply than a command. Raises KittiwakeError."""
@@ -94,21 +143,31 @@ def install(work: Path, *, has_standby: bool = False, boots: bool = True) -> Ite
 def start_cluster(site: Site) -> None:
     first = site.nodes[0]
     site.password = site.kittiwake(first, "user", "add", USER, "--role", "operator").strip()
-    wait_for_ray(site.nodes)
+    wait_for_ray(site.nodes, timeout_s=COMMAND_S)
     site.kittiwake(first, "up", "--detach")
 
 
-def wait_for_ray(nodes: list[Host]) -> None:
-    deadline = time.monotonic() + START_S
-    while _count_ray_nodes(nodes[0]) <= len(nodes):
+def missing_from_output(site: Site, ledger: Ledger) -> int:
+    """Stop the cluster, verify the matched output, and count the acknowledged readings that it lacks."""
+    first, *_, last = site.nodes
+    site.kittiwake(first, "stop")
+    site.kittiwake(last, "output", "verify")
+    lines = site.kittiwake(last, "output", "tail", "-n", "10000000").splitlines()
+    stored = {(row.get("source"), row.get("n")) for row in (json.loads(line)["attributes"] for line in lines)}
+    return sum((name, n) not in stored for name, count in ledger.mark().items() for n in range(count))
+
+
+def wait_for_ray(nodes: list[Host], address: str = "auto", timeout_s: float = START_S) -> None:
+    deadline = time.monotonic() + timeout_s
+    while _count_ray_nodes(nodes[0], address) <= len(nodes):
         if time.monotonic() > deadline:
             raise TimeoutError("not all machines have joined the Ray cluster")
         time.sleep(1)
 
 
-def _count_ray_nodes(host: Host) -> int:
+def _count_ray_nodes(host: Host, address: str) -> int:
     try:
-        return len(re.findall(r"^ 1 node_", host.run("ray", "status"), re.MULTILINE))
+        return len(re.findall(r"^ 1 node_", host.run("ray", "status", f"--address={address}"), re.MULTILINE))
     except RuntimeError:
         return 0
 
@@ -116,7 +175,7 @@ def _count_ray_nodes(host: Host) -> int:
 def _environment() -> dict[str, str]:
     settings = re.findall(r"^(\w+)=(\S+)", (CONFIGS / "ray.env").read_text(), re.MULTILINE)
     programs = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
-    return dict(settings) | {"PATH": programs, "PYTHONPATH": inside(THIS_CHECKOUT)["env"]["PYTHONPATH"]}
+    return dict(settings) | {"PATH": programs}
 
 
 def _make_image(site: Site) -> None:
@@ -143,4 +202,4 @@ def _balancer_configuration(nodes: list[Host]) -> str:
     text = (CONFIGS / "haproxy.cfg").read_text().replace("bind :", f"bind {PUBLIC_ADDRESS}:")
     for example, node in zip(("10.0.0.11", "10.0.0.12", "10.0.0.13"), nodes, strict=True):
         text = text.replace(example, node.address)
-    return text.replace("maxconn 100000", "maxconn 2000")
+    return text.replace("maxconn 100000", "maxconn 9000")

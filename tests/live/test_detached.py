@@ -11,6 +11,7 @@ import urllib.request
 import psycopg
 import pytest
 
+from actors.supervision.release import RELEASE
 from tests.live.nodes_support import pytestmark  # noqa: F401
 from tests.live.ray_nodes import ray_cluster, raylet_of
 from tests.live.support import Machine, finished, settings_for
@@ -39,6 +40,31 @@ def test_a_cluster_outlives_up_and_is_reloaded_and_stopped_from_another_machine(
     running = pids(other.status())
     assert "remaining processes" not in other.run("stop")[1]
     wait_for(lambda: not any(map(lives, running)), "processes were left behind")
+
+
+@pytest.mark.slow
+def test_replace_starts_refuses_without_harm_switches_and_is_safe_to_repeat(store_url, tmp_path, stack):
+    rays = [stack.enter_context(ray_cluster(head_cpus=1, workers=0)) for _ in range(2)]
+    first, second = (settings_for(one, store_url) | {"web": {"enabled": False}} for one in rays)
+    old, new = Machine(tmp_path / "old", first), Machine(tmp_path / "new", second)
+    words = "up", "--replace", "--detach"
+    old.run(*words)
+    running = pids(old.status())
+    for name, change, reason in (
+        ("small", {"ray": second["ray"] | {"cpus_per_role": 0.5, "start_timeout_s": 1}}, "2 of 5 processes"),
+        ("bare", {"client_port": {"port": 0, "tls": {"certificate": "absent.pem", "key": "absent.key"}}}, "absent."),
+    ):
+        refused = Machine(tmp_path / name, second | change).start(*words)
+        report = refused.communicate()[1]
+        assert (refused.returncode, reason in report, "NOT REPLACED" in report) == (1, True, True), report
+    assert pids(old.status()) == running
+
+    assert "replaced the running cluster" in new.run(*words)[1]
+    wait_for(lambda: not any(map(lives, running)), "processes were left behind")
+    running = pids(new.status())
+    assert "nothing is replaced" in new.run(*words)[1]
+    assert pids(old.status()) == running
+    assert f"release {RELEASE}" in new.start("status").communicate()[0]
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ import pytest
 
 from bench.machines.clients import republication_recorder
 from bench.machines.ledger import Ledger, Sent
+from bench.machines.upgrade import KILLS
 from tests.support.manual import ROOT
 from tests.support.outside import needs_programs
 from tests.support.selection import slow
@@ -17,19 +18,33 @@ SINGLE = ("cut:coordinator", "cut:head", "drain:node1", "objects", "store", "fai
 DOUBLE = ("wipe-with-store:node3", "wipe-with-head:node2", "wipe-two:coordinator")
 
 
-@pytest.mark.live
-@pytest.mark.parametrize("plan", [("lose:coordinator",), slow(SINGLE + DOUBLE)], ids=["one fault", "each fault"])
-def test_nothing_is_lost_with_a_machine(plan):
+def benchmark(plan, *options):
     needs_programs("initdb", "redis-server", "haproxy", "weed", "tcpdump", "ip")
     if subprocess.run(["unshare", "--net", "--pid", "--fork", "true"], capture_output=True).returncode or os.geteuid():
         pytest.skip("run the tests as root, which may create namespaces")
-    command = [sys.executable, "-m", "bench.machines", "--json", "--hold=0"]
+    command = [sys.executable, "-m", "bench.machines", "--json", "--hold=0", *options]
     # The repair of a double fault restarts most processes, which takes minutes on a busy host.
     command += ["--timeout=300", f"--plan={','.join(plan)}"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600 + 120 * len(plan))
     print(done.stdout, done.stderr)
     assert done.returncode == 0
-    results = json.loads(done.stdout)
+    return json.loads(done.stdout)
+
+
+@pytest.mark.live
+@pytest.mark.slow
+@pytest.mark.parametrize("plan", [["replace", "restart"], KILLS], ids=["planned", "each kill"])
+def test_nothing_is_lost_in_an_upgrade(plan):
+    results = benchmark(plan, "--upgrade", "--sessions=200", "--devices=84")
+    assert [row["step"] for row in results["upgrades"]] == plan
+    assert (results["acknowledged"] > 0, results["lost"], results["fleet_faults"]) == (True, 0, {})
+    assert plan == KILLS or results["wills"] == 0
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("plan", [("lose:coordinator",), slow(SINGLE + DOUBLE)], ids=["one fault", "each fault"])
+def test_nothing_is_lost_with_a_machine(plan):
+    results = benchmark(plan)
     assert len(results["faults"]) == len(plan)
     assert results["acknowledged"] > 0
     assert (results["lost"], results["duplicated"], results["out_of_order"]) == (0, 0, 0)

@@ -139,6 +139,9 @@ async def test_up_attaches_and_names_the_changed_keys_and_stop_ends_the_cluster(
         assert not any("NOT APPLIED" in line for line in said)
         await detached.start_or_attach(changed, fresh=False, say=said.append)
         assert any("in timing.role_lost_ms. To apply it, run `kittiwake stop`" in line for line in said)
+        cluster.coordinator.process = {"pid": 1, "release": "0.0.1"}
+        await detached.start_or_attach(one.config, fresh=False, say=said.append)
+        assert any("NOT UPGRADED: the cluster runs 0.0.1" in line for line in said)
         with pytest.raises(KittiwakeError, match="must precede --fresh"):
             await detached.start_or_attach(one.config, fresh=True, say=said.append)
         await detached.stop_detached(other.config, said.append)

@@ -12,7 +12,8 @@ from actors.runtime.start import start_coordinator
 from actors.startup.run_files import RunFile
 from actors.storage import store_calls
 from actors.storage.database import Fenced
-from actors.storage.lease import Candidate, ClusterEnded, find_coordinator
+from actors.storage.lease import Candidate, ClusterEnded, find_coordinator, run_id
+from actors.storage.shared_store import read_document
 from actors.supervision import lease_succession, remote_standby
 from actors.supervision.lease_succession import LeaseSuccession
 from actors.supervision.succession import StandbyActors
@@ -289,3 +290,15 @@ async def test_after_a_shutdown_no_standby_takes_over_and_the_next_cluster_start
         cluster.processes.remove(first)
         await first.shell.stop()
         first.store.close()
+
+
+@conversation
+async def test_a_replacement_requests_the_stop_and_fences_a_predecessor_that_does_not_obey(config, monkeypatch):
+    monkeypatch.setattr(lease_succession, "PREDECESSOR_S", 0.05)
+    async with serving(config) as (cluster, first):
+        with pytest.raises(KittiwakeError, match="another cluster"):
+            await Process(cluster, "coordinator", secret=b"late").succession.take_first("an earlier run")
+        await Process(cluster, "coordinator", secret=b"next").succession.take_first(run_id(SECRET))
+        assert read_document(config, "stop") == run_id(SECRET).encode()  # as all releases expect it
+        await until(lambda: first.exits)
+        assert isinstance(first.exits[0], Fenced)

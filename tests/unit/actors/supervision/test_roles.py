@@ -153,3 +153,13 @@ async def test_a_slice_that_is_stopped_while_it_loads_does_not_start(loading: Lo
     with pytest.raises(KittiwakeError, match="stopped while it started"):
         await starting
     assert loading.started == []
+
+
+@conversation
+async def test_a_process_of_another_release_starts_no_slice(loading):
+    actor, config = RoleActor(), msgspec.json.encode(Config())
+    with pytest.raises(KittiwakeError, match=r"but the cluster needs 0\.0\.1"):
+        await actor.prepare(config, "0.0.1")
+    with pytest.raises(KittiwakeError, match=r"but the cluster needs 0\.0\.1"):
+        await actor.start(Peer(ACCESS_POINT, 0), 1, config, b"secret", ("127.0.0.1", 1), "127.0.0.1", "", "", "0.0.1")
+    assert loading.started == []

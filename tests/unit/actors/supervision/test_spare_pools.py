@@ -67,3 +67,14 @@ async def test_probes_distinguish_a_running_node_from_one_that_has_ended(monkeyp
             answers |= {node.id: node.answered for node in (await reports.get()).nodes if node.answered is not None}
         watch.close()
     assert answers == {"a": True, "b": False}
+
+
+@conversation
+async def test_the_launchers_processes_wait_on_their_machines_until_they_are_taken():
+    ray, first = Ray(), [("spare-x-0@a", Actor()), ("spare-x-1@b", Actor())]
+    pools = SparePools(0, 1, lambda name, node: ray.make(name), ray.killed.append, lambda: False, first)
+    pools.begin()
+    pools.resize({"a": 0, "b": 0})
+    assert (pools.on("a"), pools.take("b"), pools.take("b")) == (1, first[1], None)
+    await pools.close()
+    assert ray.killed == [first[0][1]]
