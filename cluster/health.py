@@ -16,7 +16,6 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from cluster.config.web import PUSH_SINK
 from cluster.helpers.quantities import duration_text
 from cluster.helpers.timestamps import iso_text
 from cluster.pipeline_status import PipelineReport
@@ -59,6 +58,8 @@ OPEN_FILES = "the open-file limit"
 OPEN_FILES_ADVICE = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE with systemd), and restart the broker"
 _SYSTEM_ADVICE = {OPEN_FILES: OPEN_FILES_ADVICE, MEMORY: MEMORY_ADVICE}
 OF_CLIENT = "client "
+PUSH_SINK = "web.push"
+"""The name under which Web Push is listed among the sinks, whose own names have no dot."""
 
 Kind = Literal["broker", "sink", "condition", "uplink", "link", "pipeline"]
 Cause = Literal["lost", "stalled", "problem"]
