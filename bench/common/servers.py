@@ -20,12 +20,14 @@ START_S = 60.0
 LOOPBACK = "127.0.0.1"
 SEAWEEDFS = Path("~/.cache/kittiwake/seaweedfs").expanduser()
 """The conda environment in which `.ci/run` installs SeaweedFS."""
+KUBERNETES = SEAWEEDFS.with_name("kubernetes")
+"""The one in which `.ci/release` installs Kubernetes and Docker Compose."""
 
 
 def find_program(name: str) -> str:
     """Return the path of a server program, which is often not on PATH. Raises FileNotFoundError."""
     postgresql = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
-    folders = [*postgresql, *os.get_exec_path(), "/usr/sbin", SEAWEEDFS / "bin"]
+    folders = [*postgresql, *os.get_exec_path(), "/usr/sbin", SEAWEEDFS / "bin", KUBERNETES / "bin"]
     found = shutil.which(name, path=os.pathsep.join(map(str, folders)))
     if found is None:
         raise FileNotFoundError(f"{name} is not installed; see docs/internals/testing.md")

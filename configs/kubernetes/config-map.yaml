@@ -2,10 +2,10 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: kittiwake
+  name: kittiwake-0-17-0
 data:
   cluster.yaml: |
-    name: kittiwake
+    name: kittiwake                           # identifies the state in the store, so keep it when you upgrade
     data_directory: /var/lib/kittiwake/data   # local to each pod; the state is in the store
     autoscaler: autoscaler.yaml
     users: users.yaml                         # kept in the store; change it with `kittiwake user`
@@ -40,6 +40,12 @@ data:
       grow: true
       cpus_per_role: 0.4                      # 10 processes fit on a worker, so the cluster needs three workers
       spares: 1
+
+    # The memory budgets of one connection point, 1 GiB in all. It can use three times as much, and a worker with
+    # 8 GiB may run two connection points beside eight other processes.
+    durable: {session_bytes: 268435456, total_bytes: 268435456}
+    valid: {bytes: 134217728}
+    folding: {bytes: 402653184}
 
     # output:                                 # the head and the workers need the S3 credentials
     #   path: s3://city/matched

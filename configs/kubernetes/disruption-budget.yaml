@@ -1,13 +1,13 @@
-# Makes `kubectl drain` leave two workers ready for clients.
+# Makes `kubectl drain` leave three pods ready: the head and two workers, or three workers.
+# The head counts because the drain of a worker needs it.
 # Kubernetes cannot count the replicas of a RayCluster, so the budget must be a number in minAvailable. Percentages and
 # maxUnavailable do not work.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kittiwake
+  name: kittiwake-0-17-0
 spec:
-  minAvailable: 2
+  minAvailable: 3
   selector:
     matchLabels:
-      ray.io/cluster: kittiwake
-      ray.io/node-type: worker
+      ray.io/cluster: kittiwake-0-17-0

@@ -1,10 +1,11 @@
 # A Job that starts Kittiwake on the Ray cluster, and ends once it serves.
+# If Kittiwake runs on another Ray cluster with the same store, the Job replaces it.
 # The Job is retried until the head is up and a user exists. `kittiwake up` must run on a Ray node, so the Job submits
 # the command to the head.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kittiwake-up
+  name: kittiwake-0-17-0-up
 spec:
   backoffLimit: 20
   ttlSecondsAfterFinished: 600        # lets a later `kubectl apply` run the Job again
@@ -18,8 +19,8 @@ spec:
       containers:
         - name: up
           image: registry.example/kittiwake:0.17.0
-          command: [ray, job, submit, --address, "http://kittiwake-head-svc:8265", --]
-          args: [kittiwake, up, --detach, --config, /etc/kittiwake/cluster.yaml]
+          command: [ray, job, submit, --address, "http://kittiwake-0-17-0-head-svc:8265", --]
+          args: [kittiwake, up, --replace, --detach, --config, /etc/kittiwake/cluster.yaml]
           env:
             - {name: RAY_AUTH_MODE, value: token}
             - name: RAY_AUTH_TOKEN

@@ -2,7 +2,7 @@
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
-  name: kittiwake
+  name: kittiwake-0-17-0
 spec:
   rayVersion: "2.61.0"                # must be the version in the image
   authOptions:
@@ -36,7 +36,7 @@ spec:
             requiredDuringSchedulingIgnoredDuringExecution:
               - topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {ray.io/cluster: kittiwake}
+                  matchLabels: {ray.io/cluster: kittiwake-0-17-0}
         containers:
           - name: ray-head
             image: &image registry.example/kittiwake:0.17.0
@@ -57,7 +57,7 @@ spec:
             projected:
               defaultMode: 288        # 0440
               sources:
-                - configMap: {name: kittiwake}
+                - configMap: {name: kittiwake-0-17-0}
                 - secret:
                     name: kittiwake-tls
                     items:
@@ -78,7 +78,7 @@ spec:
                     items:
                       - {key: ca.crt, path: store-ca.pem}
   workerGroupSpecs:
-    - groupName: brokers
+    - groupName: brokers              # the Service selects this name
       replicas: 3
       minReplicas: 3
       maxReplicas: 10
@@ -99,6 +99,8 @@ spec:
                     fieldRef: {fieldPath: status.podIP}
                 - name: RAY_gcs_rpc_server_reconnect_timeout_s   # keep serving for a day without a head
                   value: "86400"
+                - name: RAY_START_ULIMIT_OPEN_FILES   # KubeRay's default would allow only 64,512 connections
+                  value: "262144"
               ports:
                 - {name: sdk, containerPort: 7400}
                 - {name: ready, containerPort: 7401}

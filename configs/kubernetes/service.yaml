@@ -1,4 +1,5 @@
 # The one address for all clients. Point the name in `client_port.advertise` at it.
+# Deleting the Service gives up that address.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,8 +7,8 @@ metadata:
 spec:
   type: LoadBalancer
   externalTrafficPolicy: Local        # keeps the clients' addresses, by which failed logins are limited
-  selector:
-    ray.io/cluster: kittiwake
+  selector:                           # the workers of every release, of which only the serving ones are ready
+    ray.io/group: brokers
     ray.io/node-type: worker
   ports:
     - {name: sdk, port: 7400, targetPort: sdk}

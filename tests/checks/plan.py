@@ -46,6 +46,7 @@ TEST_PARTS = {
     "machines": "tests/live/test_machines.py",
     "starts": "tests/live/test_ready.py",
     "releases": "tests/live/test_releases.py",
+    "deployment": "tests/deployment/",
     "spark": "tests/spark/",
     "slow": "",
 }

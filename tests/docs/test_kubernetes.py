@@ -1,6 +1,5 @@
 """The manifests in configs/kubernetes fit their schemas, each other, and Kittiwake's own settings and commands."""
 
-import os
 import re
 import shlex
 import shutil
@@ -23,11 +22,11 @@ from cluster.config import load_config
 from cluster.coordinator.machine import Coordinator
 from tests.support.autoscaling import seen
 from tests.support.manual import ROOT, page
+from tests.support.outside import KUBERAY_CRD
 
 FOLDER = ROOT / "configs" / "kubernetes"
 CONTAINERFILE = ROOT / "configs" / "Containerfile"
 KUBERNETES = "1.33"
-CRD = os.environ.get("KITTIWAKE_KUBERAY_CRD")
 FILES = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())["resources"]
 MANIFESTS = {one["kind"]: one for one in (yaml.safe_load((FOLDER / name).read_text()) for name in FILES)}
 RAY = MANIFESTS["RayCluster"]["spec"]
@@ -36,6 +35,7 @@ HEAD_POD, WORKER_POD = RAY["headGroupSpec"]["template"]["spec"], WORKERS["templa
 (WORKER,) = WORKER_POD["containers"]
 (JOB,) = MANIFESTS["Job"]["spec"]["template"]["spec"]["containers"]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+NAME = "kittiwake-" + PROJECT["project"]["version"].replace(".", "-")
 
 
 @pytest.fixture
@@ -67,9 +67,11 @@ def closed(schema):
     return found
 
 
-@pytest.mark.skipif(CRD is None, reason="set KITTIWAKE_KUBERAY_CRD to the path of KubeRay's ray.io_rayclusters.yaml")
+@pytest.mark.skipif(
+    KUBERAY_CRD is None, reason="set KITTIWAKE_KUBERAY_CRD to the path of KubeRay's ray.io_rayclusters.yaml"
+)
 def test_the_ray_cluster_fits_the_schema_of_kuberay():
-    versions = yaml.load(Path(CRD).read_text(), yaml.CSafeLoader)["spec"]["versions"]
+    versions = yaml.load(Path(KUBERAY_CRD).read_text(), yaml.CSafeLoader)["spec"]["versions"]
     (schema,) = (closed(one["schema"]["openAPIV3Schema"]) for one in versions if one["name"] == "v1")
     validator = jsonschema.Draft4Validator(schema)
     validator.validate(MANIFESTS["RayCluster"])
@@ -107,13 +109,32 @@ def test_the_ports_and_files_of_the_configuration_exist_in_the_pods(config, tmp_
 
 def test_the_policy_keeps_enough_ready_workers_for_the_disruption_budget(config):
     fewest = load_policy(config.autoscaler).layers.connection_point.min_replicas
-    assert MANIFESTS["PodDisruptionBudget"]["spec"]["minAvailable"] < min(fewest, WORKERS["minReplicas"])
+    ready_with_head = min(fewest, WORKERS["minReplicas"]) + 1
+    assert MANIFESTS["PodDisruptionBudget"]["spec"]["minAvailable"] == ready_with_head - 1
+
+
+def test_every_name_but_that_of_the_service_contains_the_release():
+    names = {kind: one["metadata"]["name"] for kind, one in MANIFESTS.items()}
+    assert names == dict.fromkeys(MANIFESTS, NAME) | {"Service": "kittiwake", "Job": f"{NAME}-up"}
+    assert f"http://{NAME}-head-svc:8265" in JOB["command"]
+    assert {"configMap": {"name": NAME}} in WORKER_POD["volumes"][-1]["projected"]["sources"]
+    text = page("how-to/kubernetes.md") + "".join((FOLDER / name).read_text() for name in FILES)
+    assert set(re.findall(r"kittiwake(?:-\d+){3}", text)) == {NAME}
+
+
+def test_a_worker_has_the_memory_and_the_files_for_its_limits(config):
+    counted = config.durable.session_bytes + config.durable.total_bytes + config.valid.bytes + config.folding.bytes
+    connection_points, overhead, idle_processes = 2, 3, 10 * 150e6
+    limit = int(WORKER["resources"]["limits"]["memory"].removesuffix("Gi")) * 2**30
+    assert connection_points * overhead * counted + idle_processes < limit
+    (files,) = (int(one["value"]) for one in WORKER["env"] if one["name"] == "RAY_START_ULIMIT_OPEN_FILES")
+    assert files > config.client_limits.connections + 1024
 
 
 def test_no_two_pods_share_a_node():
     for pod in (HEAD_POD, WORKER_POD):
         (term,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
-        assert term["labelSelector"] == {"matchLabels": {"ray.io/cluster": "kittiwake"}}
+        assert term["labelSelector"] == {"matchLabels": {"ray.io/cluster": NAME}}
 
 
 def test_the_pods_have_the_settings_of_ray_env():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -12,6 +13,7 @@ from bench.common.servers import find_program
 
 SHARED = Path(__file__).parents[3] / "shared"
 MADRID_2017 = SHARED / "data" / "madrid-air-2017"
+KUBERAY_CRD = os.environ.get("KITTIWAKE_KUBERAY_CRD")
 PREFIX = Path(sys.prefix, "node")
 NODE = shutil.which("node", path=PREFIX / "bin") or "node"
 

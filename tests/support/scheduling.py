@@ -27,6 +27,7 @@ class Load(enum.IntEnum):
 
 LOADS = {
     "tests/live": Load.RAY,
+    "tests/deployment/test_compose": Load.RAY,
     "tests/spark": Load.SPARK,
     "tests/properties/leaks": Load.TIMELY,
     "tests/properties/test_leaks": Load.TIMELY,

@@ -7,7 +7,6 @@ datasources:
     type: prometheus
     access: proxy
     url: ${KITTIWAKE_PROMETHEUS_URL}      # as http://127.0.0.1:9090; Grafana reads it from its environment
-    isDefault: true
     jsonData:
       timeInterval: 5s                    # scrape_interval of configs/prometheus.yml; $__rate_interval is made from it
       httpMethod: POST

@@ -1,0 +1,1 @@
+"""Runs the deployment files in `configs/`: the image, the compose file and the manifests for Kubernetes."""
