@@ -18,7 +18,7 @@ import msgspec
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
-from cluster.messages.conditions import RetiredDevice, restart_warning
+from cluster.messages.conditions import RetiredDevice, definition_warning
 from cluster.messages.documents import (
     ClientList,
     ClusterStatus,
@@ -379,6 +379,10 @@ class Admin:
         """
         return await self._request("sinks", {"report": report})
 
+    async def _report_push(self, row: Document) -> None:
+        """Report the state of Web Push, which the web server runs and which is listed as a sink."""
+        await self._request("push", row)
+
     async def _retry_sink(self, name: str) -> None:
         """Make a sink that waits after a failure try again now."""
         await self._request("retry_sink", {"name": name})
@@ -473,14 +477,16 @@ class Admin:
         replace: bool = False,
         severity: str | None = None,
         if_revision: str | None = None,
+        place: str | None = None,
     ) -> Document:
         """Define a condition with access to all readings, and return it once it is running.
 
         `text` is a filter followed by `then` and a rule. The other arguments are as in `Client.define`. If an edit has
-        discarded the rule's state, the result has the key `warning`.
+        discarded the rule's state, or the place is `gateways`, the result has the key `warning`.
         """
         action, sources = "replace" if replace else "define", [of] if isinstance(of, str) else list(of)
         given = {"name": name, "text": text, "of": sources, "severity": severity, "if_revision": if_revision}
+        given["place"] = place
         found = await self._change_condition(
             {"action": action} | {key: one for key, one in given.items() if one is not None}
         )
@@ -514,7 +520,8 @@ class Admin:
         while True:
             found = next((one for one in answer["conditions"] if one["name"] == arguments["name"]), None)
             if answer["in_force"] >= version and (found is None or found["state"] != "starting"):
-                if found and (warning := restart_warning(found["name"], former, found["generation"])):
+                place = (found or {}).get("place", "")  # a cluster of an earlier release reports none
+                if found and (warning := definition_warning(found["name"], former, found["generation"], place)):
                     found["warning"] = warning
                 return found
             await asyncio.sleep(POLL_S)

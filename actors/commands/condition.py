@@ -17,7 +17,7 @@ from actors.commands.running import run
 from actors.text_table import table
 from cluster.errors import KittiwakeError
 from cluster.folding.hints import subscription_hints
-from cluster.wire.results import SEVERITIES
+from cluster.wire.results import PLACES, SEVERITIES
 
 if TYPE_CHECKING:
     from cluster.admin import Admin
@@ -53,9 +53,16 @@ def condition() -> None:
 @click.option("--of", "sources", multiple=True, metavar="NAME", help="Use this condition's results as the input.")
 @click.option("--replace", is_flag=True, help="Edit the condition of this name. Warns if its state is discarded.")
 @click.option("--severity", type=click.Choice(SEVERITIES), help="How serious its alarms are. Default: unchanged.")
+@click.option("--place", type=click.Choice(PLACES), help="Where a report aggregates readings. Default: unchanged.")
 @cluster_option
 def define(
-    name: str, filter: str, sources: tuple[str, ...], replace: bool, severity: str | None, config_path: str | None
+    name: str,
+    filter: str,
+    sources: tuple[str, ...],
+    replace: bool,
+    severity: str | None,
+    place: str | None,
+    config_path: str | None,
 ) -> None:
     """Define the condition NAME. FILTER must have a rule after `then`. Repeating a definition has no effect.
 
@@ -63,7 +70,10 @@ def define(
     kittiwake condition define centre 'district == 1 then show mean(no2) as no2 within 30m every 15m'
     kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
     """
-    found = _ask(config_path, lambda admin: admin.define(name, filter, of=sources, replace=replace, severity=severity))
+    found = _ask(
+        config_path,
+        lambda admin: admin.define(name, filter, of=sources, replace=replace, severity=severity, place=place),
+    )
     if "warning" in found:
         click.echo(f"warning: {found['warning']}", err=True)
     known = None
@@ -162,6 +172,8 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
 
 def _runs_on(found: dict[str, Any]) -> str:
     cores = len(found.get("spread", ()))  # a cluster of an earlier release reports none
+    if cores and found.get("place") == "gateways":
+        return f"1 core, {found['summarising_gateways']} of {found['gateways']} gateways"
     return f"{cores} cores" if cores > 1 else f"1 core ({found['undivided']})" if cores else ""
 
 

@@ -325,12 +325,13 @@ class BlockingClient:
         replace: bool = False,
         severity: str | None = None,
         if_revision: str | None = None,
+        place: str | None = None,
         **rule: Unpack[AnyRuleKeywords],
     ) -> DefinedCondition:
         """Define a named rule that the cluster runs; see `Client.define`."""
         return self._thread.run(
             self._client.define(
-                name, filter, of=of, replace=replace, severity=severity, if_revision=if_revision, **rule
+                name, filter, of=of, replace=replace, severity=severity, if_revision=if_revision, place=place, **rule
             )
         )
 

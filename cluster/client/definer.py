@@ -33,6 +33,7 @@ class DefiningClient:
         replace: bool = False,
         severity: str | None = None,
         if_revision: str | None = None,
+        place: str | None = None,
         **rule: Unpack[AnyRuleKeywords],
     ) -> DefinedCondition:
         """Define a condition: a named rule that the cluster runs until `undefine`, publishing its results.
@@ -49,6 +50,8 @@ class DefiningClient:
                 If the state is discarded, the result has a `warning`, which is also logged.
             severity: "info", "warning", "critical", or "" for none. By default, an existing severity stays.
             if_revision: Refuse the change, with the code "changed", unless the condition still has this `revision`.
+            place: "gateways" makes gateways send partial aggregates for a report with `late`, instead of readings.
+                By default, an existing condition keeps its place, and a new one has "cluster".
             **rule: The rule keywords, as in `subscribe`.
 
         Returns:
@@ -68,6 +71,7 @@ class DefiningClient:
             sources,
             severity=severity,
             if_revision=if_revision,
+            place=place,
         )
         (defined,) = await self._ask_conditions(frame)
         if defined.warning:
@@ -123,6 +127,8 @@ class DefiningClient:
             raise RefusedError("this cluster is too old for defined conditions", code="unknown")
         if welcome is not None and not welcome.revises and (frame.severity or frame.if_revision):
             raise RefusedError("this cluster is too old for severity and if_revision", code="unknown")
+        if welcome is not None and not welcome.places and frame.place == "gateways":
+            raise RefusedError("this cluster is too old to place reports on gateways", code="unknown")
         request = await self._channel.call(self._channel.protocol.requests.define(frame))
         return request.conditions
 

@@ -5,6 +5,7 @@
     publication   converts a result to a publication, with its replacing key and time to live
     asking        decides whether a subscriber's filter explicitly selects condition results
     parts         names the parts of a condition that is divided by key
+    placement     validates a report that is placed on gateways
     runner        the internal client that runs one condition in a connection point
 
 The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See

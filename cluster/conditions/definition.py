@@ -42,6 +42,7 @@ from cluster.wire.reserved import check_tested
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
     PER_SEPARATOR,
+    PLACES,
     SCOPE_ATTRIBUTE,
     SEVERITIES,
     SHARED_ATTRIBUTE,
@@ -137,6 +138,8 @@ def check_request(frame: Define) -> None:
     _check_text(frame.filter)
     if frame.severity not in (None, "", *SEVERITIES):
         raise RefusedError(f"a severity is one of {', '.join(SEVERITIES)}", code="severity")
+    if frame.place not in (None, *PLACES):
+        raise RefusedError(f"a place is one of {', '.join(PLACES)}", code="place")
     if frame.if_revision is not None and (type(frame.if_revision) is not str or len(frame.if_revision) > NAME_BYTES):
         raise RefusedError("if_revision must be the `revision` of a listed condition", code="changed")
 
@@ -191,7 +194,7 @@ def subscription_text(definition: Definition) -> str:
     The filter is restricted to what the rule is permitted to receive. If the rule consumes other rules' results, the
     filter is also restricted to those results.
     """
-    return f"{text_of(_narrowed(definition))} then {definition.rule} {definition.past}".rstrip()
+    return f"{text_of(input_tree(definition))} then {definition.rule} {definition.past}".rstrip()
 
 
 def check_subscription(definition: Definition, limits: FilterLimits) -> None:
@@ -206,7 +209,7 @@ def check_subscription(definition: Definition, limits: FilterLimits) -> None:
     elif not definition.of:
         return
     try:
-        normal_form(_narrowed(definition), limits)
+        normal_form(input_tree(definition), limits)
     except FilterError as error:
         if error.limit is not None:
             raise FilterError(f"{error.reason}, together with this user's permission", limit=error.limit) from error
@@ -215,7 +218,8 @@ def check_subscription(definition: Definition, limits: FilterLimits) -> None:
         raise FilterNotPermittedError(f"never true: this user receives only {definition.receives}") from error
 
 
-def _narrowed(definition: Definition) -> Tree:
+def input_tree(definition: Definition) -> Tree:
+    """Return a condition's filter, restricted to its sources and to what its definer may receive."""
     parts = [tree_of_text(definition.filter, WIDEST_LIMITS)]
     is_restricted = definition.receives != UNRESTRICTED
     if definition.of:

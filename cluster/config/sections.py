@@ -220,7 +220,7 @@ class Durable(Settings, frozen=True):
     closes.
     publisher_away_s: How long a migrated or recovered session keeps its deduplication state for a publisher. If a
     publisher is disconnected for longer and then retransmits, those publications may be duplicated or lost.
-    dead_letter_bytes: Maximum size of the dead-letter file. A full file is rotated to `.1`.
+    dead_letter_bytes: Maximum size of the dead-letter file. A full file is merged into `.1`, of the same size.
     """
 
     sessions: Annotated[int, Meta(ge=0)] | None = None
@@ -295,16 +295,18 @@ class FoldingSettings(Settings, frozen=True):
 
 
 class ChainedCondition(Settings, frozen=True):
-    """A named rule (condition) with a severity, or with the results of other named rules as its input.
+    """A named rule (condition) with a severity or a place, or with the results of other named rules as its input.
 
     filter: The filter, followed by `then` and a rule.
     of: The names of the input conditions.
     severity: How serious the alarms of this condition are.
+    place: With `gateways`, gateways send partial aggregates for this report instead of readings.
     """
 
     filter: str
     of: str | list[str] = []
     severity: Literal["info", "warning", "critical"] | None = None
+    place: Literal["cluster", "gateways"] = "cluster"
 
 
 class ValidSettings(Settings, frozen=True):
@@ -573,11 +575,14 @@ class Config(Settings, frozen=True):
     def definition(self, name: str) -> Definition:
         """Parse and validate the named rule `name` in the `conditions` section. Raises FilterError or RefusedError."""
         from cluster.conditions.definition import read_definition  # most commands need no filter parser
+        from cluster.conditions.placement import check_place
 
         given = self.conditions[name]
-        text, of, severity = (given, [], None) if isinstance(given, str) else (given.filter, given.of, given.severity)
-        definition = read_definition(name, text, [of] if isinstance(of, str) else of, self.filter_limits)
-        return msgspec.structs.replace(definition, kind="configured", severity=severity or "")
+        one = ChainedCondition(given) if isinstance(given, str) else given
+        read = read_definition(name, one.filter, [one.of] if isinstance(one.of, str) else one.of, self.filter_limits)
+        definition = msgspec.structs.replace(read, kind="configured", severity=one.severity or "", place=one.place)
+        check_place(definition)
+        return definition
 
     @property
     def directory(self) -> Path:

@@ -17,6 +17,7 @@ import msgspec
 
 from cluster.conditions.definition import check_device, check_request, read_definition
 from cluster.conditions.parts import part_id, part_ids, parts_of, why_undivided
+from cluster.conditions.placement import GATEWAYS_GAUGE, SUMMARISING_GAUGE
 from cluster.config import Config
 from cluster.coordinator.definitions import DefinitionList
 from cluster.coordinator.divisions import DivisionPlanner
@@ -40,7 +41,14 @@ from cluster.messages import (
     Send,
     StartCondition,
 )
-from cluster.messages.conditions import Device, DeviceRetired, PartReport, RetiredDevice, restart_warning
+from cluster.messages.conditions import (
+    Device,
+    DeviceRetired,
+    PartReport,
+    RetiredDevice,
+    definition_warning,
+    restart_warning,
+)
 from cluster.wire.frames import Define
 
 START_AGAIN_MS = 500
@@ -55,6 +63,7 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     of: list[str] = []
     severity: str | None = None
     if_revision: str | None = None
+    place: str | None = None
     device: Device = {}
     at_s: float = 0.0
     """The Unix time of a request to retire a device."""
@@ -210,7 +219,11 @@ class ConditionKeeper:
         if asked.action == "remove":
             return self._list.remove(definition)
         self._list.define(
-            definition, replaces=asked.action == "replace", severity=asked.severity, if_revision=asked.if_revision
+            definition,
+            replaces=asked.action == "replace",
+            severity=asked.severity,
+            if_revision=asked.if_revision,
+            place=asked.place,
         )
         return []
 
@@ -226,7 +239,7 @@ class ConditionKeeper:
             if not self._change(command, Definition(command.name)):
                 raise RefusedError(f"there is no condition {command.name!r}", code="unknown")
         elif command.action != "list":
-            check_request(Define(0, "define", command.name, severity=command.severity))
+            check_request(Define(0, "define", command.name, severity=command.severity, place=command.place))
             self._change(command, read_definition(command.name, command.text, command.of, self._limits))
         self._advance()
         skipped = self._skipped()
@@ -249,7 +262,9 @@ class ConditionKeeper:
             for slot in self._shared.sessions.kept_at(part_id(one.name, number))[-1:] if buckets else ():
                 shares[slot] = shares.get(slot, 0) + buckets
         fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
-        return {field: getattr(one, field) for field in (*fields, "severity", "revision")} | {
+        return {field: getattr(one, field) for field in (*fields, "severity", "revision", "place")} | {
+            "gateways": self._total(GATEWAYS_GAUGE + one.name) if one.is_placed else 0,
+            "summarising_gateways": self._total(SUMMARISING_GAUGE + one.name) if one.is_placed else 0,
             "edit_pending": bool(one.first_receives) and self._version_in_force() < self._distributed,
             "skipped": skipped,
             "skipped_reason": skipped_reason,
@@ -257,6 +272,9 @@ class ConditionKeeper:
             "spread": [{"connection_point": slot, "share": shares[slot] / BUCKETS} for slot in sorted(shares)],
             "undivided": self._why_undivided(one) if len(shares) == 1 else "",
         }
+
+    def _total(self, gauge: str) -> int:
+        return sum(one.counters.get(gauge, 0) for one in self._shared.records.values())
 
     def _why_undivided(self, one: Definition) -> str:
         if reason := why_undivided(one):
@@ -370,7 +388,7 @@ class ConditionKeeper:
         elif found.state == "starting":
             return False
         elif found.state == "running":
-            warning = restart_warning(found.name, awaited.former_generation, found.generation)
+            warning = definition_warning(found.name, awaited.former_generation, found.generation, found.place)
             answer = ConditionAnswer(request.number, [found], warning=warning)
         else:
             answer = ConditionAnswer(request.number, [], "failed", f"the condition cannot run: {found.reason}")

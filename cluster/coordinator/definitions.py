@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from cluster.conditions.asking import accepted_tree
 from cluster.conditions.chains import check_sources
 from cluster.conditions.definition import UNRESTRICTED
+from cluster.conditions.placement import check_place
 from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
@@ -35,9 +36,15 @@ class DefinitionList:
         self.by_name = stored.conditions
 
     def define(
-        self, wanted: Definition, *, replaces: bool, severity: str | None = None, if_revision: str | None = None
+        self,
+        wanted: Definition,
+        *,
+        replaces: bool,
+        severity: str | None = None,
+        if_revision: str | None = None,
+        place: str | None = None,
     ) -> None:
-        """Add or edit a condition. A `severity` of None keeps the present one. Raises RefusedError."""
+        """Add or edit a condition. A `severity` or `place` of None keeps the present one. Raises RefusedError."""
         permission = self._asker(wanted)
         if wanted.kind != "shared":
             permission.check_defines(wanted.name)
@@ -47,7 +54,8 @@ class DefinitionList:
         former = self.by_name.get(wanted.name)
         if severity is None:
             severity = "" if former is None else former.severity
-        wanted = replace(wanted, severity=severity)
+        wanted = replace(wanted, severity=severity, place=place or (former or wanted).place)
+        check_place(wanted)
         # A request that is repeated after a failover finds its own revision.
         if if_revision is not None and (former is None or former.revision not in (if_revision, wanted.revision)):
             raise RefusedError(f"{wanted.name!r} was changed or removed since you read it", code="changed")
@@ -64,6 +72,7 @@ class DefinitionList:
             if not replaces:
                 how = "under another permission" if former.receives != wanted.receives else f"as {former.text!r}"
                 how = "with another severity" if _is_same(former, wanted) else how
+                how += f" with the place {former.place!r}" * (former.place != wanted.place)
                 raise RefusedError(f"{wanted.name!r} is already defined, {how}; replace or remove it", code="exists")
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
@@ -257,7 +266,7 @@ class DefinitionList:
 
 
 def _is_same(one: Definition, other: Definition) -> bool:
-    return (one.text, one.of, one.receives) == (other.text, other.of, other.receives)
+    return (one.text, one.of, one.receives, one.place) == (other.text, other.of, other.receives, other.place)
 
 
 def _keeps_state(former: Definition, wanted: Definition) -> bool:

@@ -303,6 +303,7 @@ class ExitPoint:
         owed: list[Waiting] = []  # per run
         skipped: set[int] = set()  # batch positions of duplicates, and of publications known to have no match
         skips: list[int] = []  # the number of leading duplicates in each run
+        summaries: set[int] = set()  # batch positions
         rejected = 0
         first = 0
         runs, share.runs = share.runs, []
@@ -317,6 +318,9 @@ class ExitPoint:
                 skipped.update(range(first, first + duplicates))
                 self.counters["duplicates"] += duplicates
             skips.append(duplicates)
+            if run.has_summaries:  # they are no readings, so the matched output leaves them out
+                summaries.update(range(first, first + run.count))
+                skips[-1] = run.count
             share.runs.append(publisher.release(run) if duplicates < run.count else run)
             pending = Pending(0, run.client, run.first_sequence + run.count - 1, [], False, (0, 0, duplicates))
             # A duplicate is reported with its original outcome, because the publisher may have missed the first report.
@@ -338,10 +342,13 @@ class ExitPoint:
         written: tuple[tuple[str, int, int], ...] = ()
         if self._written is not None:
             written = self._written.before_recovery(share.runs)  # first, because writing deletes the passed marks
-            skipped |= self._written.undelivered(share.runs)
-            if found := matched_places(results) - skipped:
+            skipped |= self._written.undelivered(share.runs) - summaries
+            if found := matched_places(results) - (skipped | summaries if summaries else skipped):
                 self._write(share, results, found, skips, owed)
         matched, messages = deliveries(share.runs, results, skipped, owed, self._settlement.new_tokens)
+        if summaries:
+            named = tuple(run for run in runs if run.has_summaries)
+            messages = [(slot, replace(one, summaries=named)) for slot, one in messages]
         self._deliver([(slot, replace(one, written=written)) for slot, one in messages] if written else messages)
         counters = self.counters
         counters["released"] += released

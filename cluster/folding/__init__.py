@@ -27,6 +27,7 @@ docs/reference/rules.md for the language.
     periods            the `every` rule
     only               the `only` rule
     report             the `show` rule
+    summary            the partial aggregates that a gateway sends for a report
     kinds              chooses among these rules
     needs              the attributes, types and order that a rule needs from its readings
     skips              counts the readings that a rule skips, by reason

@@ -446,8 +446,7 @@ class Fold:
         if self.gateways is not None:
             first_us = forwarded_us(arrival, attributes) if may_be_forwarded else None
             own_us = max(at_us, self.gateways.closed_us) if first_us is None else min(first_us - self._skew_us, at_us)
-            if first_us is not None and not self.gateways.take(arrival.publisher, own_us, at_us):
-                self.skips.add("late", "its period has already closed; a longer 'late' keeps periods open")
+            if first_us is not None and not self.gateways.take(arrival.publisher, own_us, at_us, attributes):
                 return []
             at_us = own_us
         elif key in self.timelines or (may_be_forwarded and forwarded_us(arrival, attributes) is not None):

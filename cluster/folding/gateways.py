@@ -7,9 +7,12 @@ no proof, because it may have overtaken the backlog. All times are in rule time.
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from cluster.folding.lexer import SECOND
+from cluster.folding.summary import summary_in
 from cluster.folding.table import RowTable
 
 RECENT_US = 86_400 * SECOND
@@ -50,13 +53,16 @@ class Gateways:
         self.known[name], self._end_us = progress, None
         self._table.charge(GATEWAY_SIZE)
 
-    def take(self, name: str, own_us: int, arrived_us: int) -> bool:
-        """Record a gateway's reading, and return whether its period is still open."""
+    def take(self, name: str, own_us: int, arrived_us: int, attributes: dict[str, Any]) -> bool:
+        """Record a gateway's reading or summary. Return False, and count it as skipped, if its period has closed."""
         if name not in self.known and len(self.known) < self._table.limits.parts and self._table.budget.fill < 1:
             self.add(name, GatewayProgress(arrived_us))
         if name in self.known:
             self.known[name].fed_us = arrived_us + -arrived_us % FED_STEP_US
             self._latest[name] = own_us, arrived_us - own_us
+        if own_us < self.closed_us:
+            count = 1 if (summary := summary_in(attributes)) is None else summary.readings
+            self._table.skips.add("late", "its period has already closed; a longer 'late' keeps periods open", count)
         return own_us >= self.closed_us
 
     def confirm(self, name: str, until_us: int, is_assumed: bool) -> None:

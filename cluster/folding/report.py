@@ -19,15 +19,15 @@ from cluster.folding.expression import Aggregate
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, ExpressionRule, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
 from cluster.folding.spans import Calendar, Months, Readings, length_of
+from cluster.folding.summary import Pane, summary_in
 from cluster.folding.windows import NEVER, Accumulator, Endpoints, Number, Tally, size_of_value
 from cluster.language.context import Context
+from cluster.wire.reserved import SUMMARY
 
 BY_TIME = ("first", "last", "increase")
 """The aggregates that depend on the order of the readings."""
 PANE_SIZE = 180
 """Estimated memory in bytes of a pane without its aggregates."""
-
-Pane = list[Tally | Endpoints]
 
 
 class ReportRow(FoldRow, array_like=True, tag=17):
@@ -69,14 +69,15 @@ class ReportRule(Rule):
             )
             for one in query.show
         ]
-        self._pane_size = PANE_SIZE + sum(one.size for one in self._new_pane())
+        self._merges = query.waits_for_gateways
+        self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
         self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)
         self._has_counters = any(function == "increase" for _, function, _ in self._shown)
 
     def new(self, at_us: int) -> ReportRow:
         return ReportRow(time_us=at_us, reported=0)
 
-    def _new_pane(self) -> Pane:
+    def new_pane(self) -> Pane:
         return [Endpoints() if function in BY_TIME else Tally() for _, function, _ in self._shown]
 
     def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -86,9 +87,11 @@ class ReportRule(Rule):
         period = max(own, row.reported)
         pane = row.panes.get(period)
         if pane is None:
-            pane = row.panes[period] = self._new_pane()
+            pane = row.panes[period] = self.new_pane()
             if calendar is not None:
                 row.due_us = min(row.due_us, calendar.start_us(period + 1))
+        if self._merges and SUMMARY in attributes and self._merge(row, pane, attributes, at_us):
+            return []
         for partial, (_, function, operand) in zip(pane, self._shown, strict=True):
             value = accepted(function, 1 if operand is None else operand(attributes, []))
             if value is None:
@@ -103,6 +106,25 @@ class ReportRule(Rule):
             return []
         row.readings += 1
         return [] if row.readings % self._length else [self._report(row, period + 1, at_us)]
+
+    def _merge(self, row: ReportRow, pane: Pane, attributes: dict[str, Any], at_us: int) -> bool:
+        """Add a gateway's summary to a pane. Return False if it does not fit the rule, and so is a plain reading."""
+        summary = summary_in(attributes)
+        if summary is None or list(map(type, summary.pane)) != list(map(type, pane)):
+            return False
+        summary.shift(at_us)
+        for total, partial in zip(pane, summary.pane, strict=True):
+            if isinstance(total, Tally):
+                total.join(partial)  # type: ignore[arg-type]
+            else:
+                total.merge(partial)  # type: ignore[arg-type]
+                longest = max(size_of_value(total.first), size_of_value(total.last))
+                row.text_size = max(row.text_size, longest - size_of_value(0))
+        return True
+
+    def inputs(self, attributes: dict[str, Any]) -> list[Any]:
+        """Return the value that a reading adds to each aggregate, or None where it adds nothing."""
+        return [accepted(function, 1 if one is None else one(attributes, [])) for _, function, one in self._shown]
 
     def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
         """Close a period, and emit the aggregates of the window that ends with it."""
@@ -122,7 +144,7 @@ class ReportRule(Rule):
         """
         row.reported = end
         begin = end - self._panes
-        joined = self._new_pane()
+        joined = self.new_pane()
         for place, value in row.counters.items():
             joined[place] = Endpoints(first=value, last=value)
         for period in sorted(row.panes):

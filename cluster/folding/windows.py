@@ -341,6 +341,21 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         self.increase = combined("sum", self.increase, step)
         self.last_us, self.last = later.last_us, later.last
 
+    def merge(self, other: Endpoints) -> None:
+        """Add a series of any time. Where two series overlap, a reset in both counts as the same reset."""
+        if self.first is None or other.first is None or other.first_us >= self.last_us:
+            self.join(other)
+            return
+        first = other if other.first_us < self.first_us else self
+        last = other if other.last_us >= self.last_us else self
+        if other.last_us <= self.first_us:
+            increase = other.increase + counter_step(other.last, self.first) + self.increase
+        else:
+            before_resets = max(one.increase - _difference(one.first, one.last) for one in (self, other))
+            increase = max(_difference(first.first, last.last) + before_resets, counter_step(first.first, last.last))
+        self.increase = combined("sum", increase, 0)
+        self.first_us, self.first, self.last_us, self.last = first.first_us, first.first, last.last_us, last.last
+
     def result(self, function: str) -> Scalar | None:
         if function == "increase":
             return self.increase
@@ -353,6 +368,10 @@ Accumulator = SlidingWindow | Tally | NewestValue | Members | PreviousValue | In
 def size_of_value(value: Scalar | None) -> int:
     """Estimate the memory of an attribute's value in bytes."""
     return value.__sizeof__() + 8 if type(value) is str else 32
+
+
+def _difference(before: Any, after: Any) -> Any:
+    return after - before if type(before) in (int, float) and type(after) in (int, float) else 0
 
 
 def counter_step(before: Any, after: Any) -> Any:

@@ -34,7 +34,7 @@ class SourceCard:
     def __init__(self, publisher: str, number: int, form: NormalForm, details: bytes = b"") -> None:
         self.publisher = publisher
         self.number = number
-        self.details: Mapping[str, Scalar] = _details_of(details)
+        self.details: Mapping[str, Scalar] = details_of(details)
         self._form = form
 
     @property
@@ -104,7 +104,7 @@ def encode_details(details: Mapping[str, object]) -> bytes:
     return encoded
 
 
-def _details_of(encoded: bytes) -> dict[str, Scalar]:
+def details_of(encoded: bytes) -> dict[str, Scalar]:
     """Decode details that any client may have written. The SDK never sends invalid ones, which count as none."""
     try:
         return {name: literal(value) for name, value in _decode_details(encoded).items()} if encoded else {}

@@ -25,6 +25,15 @@ def restart_warning(name: str, former: int | None, generation: int) -> str:
     )
 
 
+def definition_warning(name: str, former: int | None, generation: int, place: str) -> str:
+    """Return what the user who has just defined a condition must know, or ""."""
+    placed = (
+        f"the readings that gateways summarise for {name} reach neither the map nor the stored readings; "
+        "a gateway still sends each reading that a subscriber, a sink or another condition wants"
+    )
+    return "; ".join(filter(None, (restart_warning(name, former, generation), placed * (place == "gateways"))))
+
+
 class Part(msgspec.Struct, frozen=True, array_like=True):
     """A durable session that runs a divided condition for some of its keys."""
 
@@ -68,11 +77,17 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     severity: str = ""
     first_receives: str = ""
     """The `receives` with which this generation began, once it has been edited without a restart; until then ""."""
+    place: str = "cluster"
 
     @property
     def revision(self) -> str:
         """A digest of what a user can edit. A counter would reveal the changes of other users' conditions."""
-        return sha256(repr((self.text, self.of, self.severity)).encode()).hexdigest()[:16]
+        place = (self.place,) if self.is_placed else ()  # programs may hold revisions from before this field
+        return sha256(repr((self.text, self.of, self.severity, *place)).encode()).hexdigest()[:16]
+
+    @property
+    def is_placed(self) -> bool:
+        return self.place == "gateways"
 
     @property
     def is_stopped(self) -> bool:
@@ -145,6 +160,7 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
     if_revision: str | None = None
     at_s: float = 0.0
     """The Unix time of the request."""
+    place: str | None = None
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):

@@ -27,6 +27,8 @@ class AnnouncedSource(msgspec.Struct, frozen=True, array_like=True, gc=False):
     basis: bytes
     """If the source gets a merged filter: an encoded filter that it knows its readings to satisfy. Otherwise empty."""
     card: bytes
+    summarises: bool = False
+    """Whether the source is sent the placed reports separately, so that their filters are no interest in it."""
 
 
 class SourcesChanged(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=70, gc=False):

@@ -45,6 +45,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """If not empty, this run stands for `count` readings from different publishers (`wire/rounds.py`)."""
     split: bytes = b""
     """If not empty, the MQTT message whose readings these publications are (`wire/split.py`)."""
+    has_summaries: bool = False
+    """Whether these publications are a gateway's summaries (`folding/summary.py`) instead of readings."""
 
     @property
     def last_sequence(self) -> int:
@@ -149,6 +151,8 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     """(publisher, instance, last sequence) of retransmissions that the matched output had before the last recovery."""
     splits: tuple[Run, ...] = ()
     """Those of the runs that are the readings of a split message."""
+    summaries: tuple[Run, ...] = ()
+    """The batch's runs of summaries."""
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):

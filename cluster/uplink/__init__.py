@@ -14,6 +14,8 @@
     privacy/      the rules that decide what may leave a site
     store         what the outbox keeps on disk, and the interface of the disk
     outbox        the waiting and the numbered readings, and their limits
+    reports       the reports that the destination has placed on a gateway
+    summaries     the partial aggregates that are sent for them in place of readings
     attempts      finds an item that breaks the connection
     retained      sends retained values again after a loss of state, and only then
     machine       the uplink itself, which connects all of these

@@ -18,6 +18,7 @@ from cluster.uplink.client import ProtocolClient
 from cluster.uplink.ends import EVERYTHING, Destination
 from cluster.uplink.forms import encoded
 from cluster.uplink.reading import Reading
+from cluster.uplink.reports import PlacedReports
 from cluster.wire import columns, frames
 from cluster.wire.columns import UINT32
 from cluster.wire.compression import Compressor
@@ -89,7 +90,7 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
         batch: list[tuple[bytes, str]] = []
-        batch_bytes = valid_for_ms = time_us = 0
+        batch_bytes = valid_for_ms = time_us = acknowledge = 0
         sequence, frame_bytes = first_sequence, min(FRAME_BYTES, self._publication_bytes)
         for reading in readings[: self.credit]:
             publication = BLANK if reading is None else encoded(reading, self._string_bytes, self._attributes_max)
@@ -101,18 +102,20 @@ class PublishingDestination(ProtocolClient, Destination):
             valid, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, time_us, "")
             size = len(publication) + 4 * len(key) + 8
             is_full = len(batch) >= FRAME_READINGS or batch_bytes + size > frame_bytes
-            if batch and (is_full or valid != valid_for_ms or abs(at_us - time_us) >= FRAME_SPAN_US):
-                self._publish(sequence - len(batch), batch, valid_for_ms, time_us)
+            level = frames.ACKNOWLEDGE_SUMMARIES if reading and reading.summary_of else frames.ACKNOWLEDGE_MATCHED
+            is_other_kind = valid != valid_for_ms or level != acknowledge
+            if batch and (is_full or is_other_kind or abs(at_us - time_us) >= FRAME_SPAN_US):
+                self._publish(sequence - len(batch), batch, valid_for_ms, time_us, acknowledge)
                 batch, batch_bytes = [], 0
             if not batch:
-                valid_for_ms, time_us = valid, at_us
+                valid_for_ms, time_us, acknowledge = valid, at_us, level
             batch.append((publication, key if valid else ""))
             batch_bytes += size
             self._sizes.append(len(publication))
             self._flight_bytes += len(publication)
             sequence += 1
         if batch:
-            self._publish(sequence - len(batch), batch, valid_for_ms, time_us)
+            self._publish(sequence - len(batch), batch, valid_for_ms, time_us, acknowledge)
         return sequence - first_sequence
 
     def withdraw(self, key: str) -> None:
@@ -150,12 +153,12 @@ class PublishingDestination(ProtocolClient, Destination):
         self._too_large.clear()
         self._withdrawing.clear()
 
-    def _publish(self, first: int, batch: list[tuple[bytes, str]], valid_for_ms: int, time_us: int) -> None:
+    def _publish(self, first: int, batch: list[tuple[bytes, str]], valid_for_ms: int, time_us: int, level: int) -> None:
         publications, keys = zip(*batch, strict=True)
         lengths = columns.pack(UINT32, map(len, publications))
         frame = frames.Publish(
             first,
-            frames.ACKNOWLEDGE_MATCHED,
+            level,
             lengths,
             b"".join(publications),
             valid_for_ms,
@@ -190,7 +193,12 @@ class PublishingDestination(ProtocolClient, Destination):
             self.wants_progress = True
         elif isinstance(frame, frames.InterestChanged):
             if self._asks_interest:
-                self.interest, self.reports_interest = _interest_of(frame), frame.known
+                if frame.reports is not None:
+                    self.placed = PlacedReports(frame.reports, frame.publishes)
+                plain = self.plain_interest = _interest_of(frame)
+                # Equal branches are not merged, because 1 == True.
+                self.interest = plain if plain == EVERYTHING else (*(plain or ()), *self.placed.wanted) or None
+                self.reports_interest = frame.known
                 self.interest_note, self._is_answered = frame.warning, True
             self._round = frame.round or self._round
         elif isinstance(frame, frames.LeaseRenewed) and self._renewing_us is not None:
@@ -213,10 +221,11 @@ class PublishingDestination(ProtocolClient, Destination):
                     detail=self._asks_interest,
                     generation=self._logins,
                     card=encode_details({"edge": self._edge, "cut_s": round(self.cut_s)} if self._edge else {}),
+                    summarises=bool(self._edge),
                 )
             )
         if not (welcome.interest and self._asks_interest):
-            self.interest, self._is_answered = EVERYTHING, True
+            self.interest, self.placed, self._is_answered = EVERYTHING, PlacedReports(), True
             self.interest_note = "the broker is too old to report its interest" * self._asks_interest
 
     def _acknowledge(self, frame: frames.Acknowledged) -> None:

@@ -13,6 +13,7 @@ import msgspec
 
 from cluster.language.normal import NormalForm
 from cluster.uplink.reading import Reading
+from cluster.uplink.reports import PlacedReports
 
 EVERYTHING: NormalForm = ((),)
 RETRY_S = (0.1, 10.0)
@@ -144,6 +145,9 @@ class Destination(End):
         """Whether `interest` is current. Otherwise no reading is numbered or discarded."""
         self.interest: NormalForm | None = EVERYTHING
         """What the broker's subscribers wanted when it was last heard, or None for nothing."""
+        self.placed = PlacedReports()
+        self.plain_interest: NormalForm | None = EVERYTHING
+        """`interest` without the filters of the `placed` reports."""
         self.reports_interest = False
         """Whether `interest` is the broker's answer. Otherwise everything is assumed to be wanted."""
         self.cut_s = 0.0

@@ -8,7 +8,7 @@ transaction, and nothing that depends on it is written before it is on disk:
 
     1. delete the numbered readings that the destination has acknowledged
     2. store what the source has delivered, and enforce the limits
-    3. if the destination's interest is current: number the next wanted readings, and discard the others
+    3. if the destination's interest is current: number or summarise the next wanted readings, and discard the others
 
 If the disk fails, the ends keep their input and a later turn tries again. The source then blocks its publishers.
 """
@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from cluster.folding.windows import NEVER
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.uplink.attempts import Attempts
@@ -29,8 +30,20 @@ from cluster.uplink.progress import ProgressReporter
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.uplink.retained import RetainedValues
 from cluster.uplink.settings import OutboxSettings
-from cluster.uplink.status import DROPPED, NOT_RETAINED, REFUSED, SENT, TAKEN, UNWANTED, WITHHELD, UplinkStatus
+from cluster.uplink.status import (
+    DROPPED,
+    NOT_RETAINED,
+    REFUSED,
+    SENT,
+    SUMMARIES,
+    SUMMARISED,
+    TAKEN,
+    UNWANTED,
+    WITHHELD,
+    UplinkStatus,
+)
 from cluster.uplink.store import BIRTHS, UNREADABLE, DiskError, Entry, Numbered, Store, Waiting, decode_entry
+from cluster.uplink.summaries import OBSOLETE, Summaries
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 BATCH, BATCH_BYTES = 1024, 1 << 20
@@ -80,6 +93,9 @@ class Uplink:
         """Whether the privacy rules have held back the next reading in this turn."""
         self._attempts = Attempts(destination, settings.window, instance / 2**63)
         self._outbox = outbox = Outbox(store, boot_id, now)
+        self._summaries = Summaries(outbox, destination)
+        self._backlog_us: int | None = None
+        """The time of the last summarised reading, if the turn that handled it has left others waiting."""
         self._settings, self._route, self._privacy, self._instance = settings, route, privacy, instance
         self._limit_bytes, self._age_us = settings.limit_bytes, settings.age_s * 1e6
         self._now, self._now_us = now, now.wall_us
@@ -160,7 +176,8 @@ class Uplink:
         if self._privacy is not None:
             # The report must not depend on the readings that the rules hold back, or it would reveal their times.
             state, until_us = self._outbox.state, self._now_us - self._privacy.hold_us
-            self._reporter.report(state, until_us, now.uptime_us, is_drained=self._is_held or not state.waiting)
+            is_drained = (self._is_held or not state.waiting) and self._summaries.are_numbered(until_us)
+            self._reporter.report(state, until_us, now.uptime_us, is_drained=is_drained)
         self._update_subscription()
         if self.source.is_current:
             self.destination.confirm_interest()
@@ -206,6 +223,7 @@ class Uplink:
         outbox, source, destination = self._outbox, self.source, self.destination
         with outbox.transaction():
             self._interest.save(outbox.state)
+            self._summaries.follow(self._privacy)
             self.retained.follow(outbox.numbered, outbox.running_us)
             self._settle()
             if destination.is_open and not self._was_connected:
@@ -214,11 +232,13 @@ class Uplink:
             has_more = self._drop_old()
             has_more |= self._admit(prepared)
             has_more |= self._drop_excess()
+            self._summaries.save()
             if self._now.uptime_us >= self._tidy_at_us:
                 self._tidy_at_us = self._now.uptime_us + TIDY_US
                 outbox.store.tidy(outbox.running_us)
         self._was_connected = destination.is_open
         self.retained.committed()
+        self._summaries.committed()
         if has_taken:
             source.has_carried |= bool(source.arrivals)
             source.stored()
@@ -335,17 +355,23 @@ class Uplink:
         state = outbox.state
         is_current = destination.knows_interest and destination.instance == state.instance == self._instance
         has_unsent = max(self._sent, state.acknowledged) < state.last_sequence
-        if not (state.waiting and is_current and self._may_send) or has_unsent:
+        if not ((state.waiting or self._summaries.count) and is_current and self._may_send) or has_unsent:
             return False
         space = min(self._credit, self._settings.window - len(outbox.numbered))
         if space <= 0 or (outbox.numbered and sum(len(one.entry) for one in outbox.numbered) >= NUMBERED_BYTES):
             return False
-        has_more = False
+        assert self._privacy is not None, "nothing leaves without privacy rules"
+        # In a backlog every summary is overdue by the clock, although more of its readings follow.
+        until_us = self._backlog_us or self._now_us - self._privacy.hold_us
+        prepared += self._summaries.close_due(until_us, space)
+        outbox.number_summaries(prepared)
+        has_more, self._backlog_us, space, summaries = False, None, space - len(prepared), len(prepared)
         if self._settings.backlog == "beside" and state.backlog_upto:
             has_more = self._admit_after(state.backlog_upto, space, prepared)
+            space -= len(prepared) - summaries
             # The backlog leaves half of the window to new readings.
-            window = min(len(outbox.numbered) + space - len(prepared), self._settings.window)
-            space = min(space - len(prepared), (window + 1) // 2 - len(outbox.numbered))
+            window = min(len(outbox.numbered) + space, self._settings.window)
+            space = min(space, (window + 1) // 2 - len(outbox.numbered))
         return (self._admit_after(0, space, prepared) or has_more) and bool(state.waiting)
 
     def _admit_after(self, place: int, limit: int, prepared: list[Reading]) -> bool:
@@ -377,19 +403,26 @@ class Uplink:
         """Number up to `limit` of these readings and discard the unwanted ones."""
         outbox, state = self._outbox, self._outbox.state
         numbered: list[Numbered] = []
-        done = 0
+        done, has_reports, newest_us = 0, bool(self.destination.placed.running), None
+        earlier: list[Reading] = []
         for row in rows:
             form = self._form(row.entry, is_replaced=row.key is None)
             if len(numbered) >= limit or self._must_wait(form):
                 break
             reading = form.reading if isinstance(form, Leaves) else None
-            done += 1
             if reading is None or not self._is_wanted(reading):
                 self._count_discarded(UNWANTED if reading is not None else _outcome(form))
                 reading = None
+            elif has_reports and self._summaries.take(reading, self._now_us):
+                newest_us, reading = reading.time_us, None
+            elif has_reports and (
+                earlier := self._summaries.close_before(reading, self._now_us, limit - len(numbered))
+            ):
+                break  # the reading follows in the next turn
             else:
                 numbered.append(Numbered(state.last_sequence + len(numbered) + 1, row.entry, row.key is None))
                 prepared.append(reading)
+            done += 1
             if row.key is not None and (
                 not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal
             ):
@@ -398,6 +431,9 @@ class Uplink:
             self._progress_us = self._now.uptime_us
         outbox.delete(rows[:done])  # first, so that the numbered readings reuse their space
         outbox.number(numbered)
+        outbox.number_summaries(earlier)
+        prepared += earlier
+        self._backlog_us = newest_us if state.waiting else None
 
     def _replace(self, key: str, sent: Reading | None, sequence: int) -> None:
         """Record what a key's newest reading has left retained upstream, and withdraw what it makes obsolete."""
@@ -414,6 +450,8 @@ class Uplink:
             self._outbox.count_loss(outcome, "readings expired before they could be sent")
         elif outcome == WITHHELD + DAMAGED:
             self._outbox.count_loss(DROPPED + DAMAGED, "readings in the outbox were damaged on disk")
+        elif outcome == WITHHELD + OBSOLETE:
+            self._summaries.count_obsolete()
         elif outcome == WITHHELD + KEYLESS:
             reason = "only the withdrawal of a publication with a key can be forwarded"
             self._outbox.count_loss(NOT_RETAINED, f"a withdrawn reading stays retained until it expires: {reason}")
@@ -440,6 +478,11 @@ class Uplink:
         reading = self._dated(decode_entry(entry))
         if reading.time_us == UNREADABLE:
             return Withheld(DAMAGED)
+        if reading.summary_of is not None:
+            if not self.destination.knows_interest:
+                return Leaves(reading, NEVER)  # it waits until this connection has named the placed reports
+            is_current = self._summaries.is_current(reading.summary_of, self._privacy)
+            return Leaves(reading) if is_current else Withheld(OBSOLETE)
         permitted = self.source.permitted
         is_exempt = permitted in (None, EVERYTHING) or reading.is_notice or reading.is_withdrawal
         if not is_exempt and not normal_matches(permitted or (), reading.attributes):
@@ -504,7 +547,7 @@ class Uplink:
             form = self._form(one.entry, is_replaced=one.is_replaced)
             if not isinstance(form, Leaves):
                 self._blanks[one.sequence] = _outcome(form)
-            elif self._is_early(form):
+            elif form.not_before_us == NEVER or (form.reading.summary_of is None and self._is_early(form)):
                 break
             readings.append(form.reading if isinstance(form, Leaves) else None)
         return readings
@@ -564,6 +607,11 @@ class Uplink:
             last_loss_s=None if loss is None else (running_us - loss[0]) / 1e6,
             clock_ahead_s=None if ahead_us is None else ahead_us / 1e6,
             stalled_s=(self._now.uptime_us - self._progress_us) / 1e6,
+            placed_reports=len(destination.placed.ids),
+            summarised=counts.get(SUMMARISED, 0),
+            summaries=counts.get(SUMMARIES, 0),
+            open_summaries=self._summaries.count,
+            summary_note=destination.placed.problem or self._summaries.note,
         )
 
 

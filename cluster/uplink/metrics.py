@@ -9,7 +9,9 @@ from cluster.metrics.series import Series
 from cluster.uplink.status import UplinkStatus
 
 _Reader = Callable[[UplinkStatus], float | Mapping[str, int]]
-_NO_DROPS = dict.fromkeys(("full_unwanted", "full", "age", "expired", "source", "damaged", "refused"), 0)
+_NO_DROPS = dict.fromkeys(
+    ("full_unwanted", "full", "age", "expired", "source", "damaged", "refused", "obsolete_summary"), 0
+)
 """Prometheus detects the first loss as an increase only if the counter was exported as 0 before."""
 
 
@@ -28,6 +30,7 @@ UPLINK_METRICS = (
     _metric("outbox_refused_readings", "Refused readings that are kept for a retry.", lambda one: one.refused),
     _metric("outbox_taken_total", "Readings stored in the outbox.", lambda one: one.taken),
     _metric("outbox_sent_total", "Readings that the destination has accepted.", lambda one: one.sent),
+    _metric("outbox_summarised_total", "Readings that went into summaries.", lambda one: one.summarised),
     _metric("outbox_unwanted_total", "Readings that nobody wanted.", lambda one: one.unwanted),
     _metric("outbox_withheld_total", "Readings that a privacy rule kept back.", lambda one: one.withheld, "rule"),
     _metric("outbox_dropped_total", "Readings that were lost.", lambda one: _NO_DROPS | one.dropped, "reason"),

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 import msgspec
 
 from cluster.uplink.dating import Dating, Now, Times
+from cluster.uplink.reading import Reading
 from cluster.uplink.store import Entry, Numbered, State, Store, Waiting, decode_entry
 
 ROW_BYTES = 16
@@ -93,6 +94,10 @@ class Outbox:
             self.store.add_numbered(readings)
             self.numbered = [*self.numbered, *readings]
             self.state.last_sequence = readings[-1].sequence
+
+    def number_summaries(self, summaries: Sequence[Reading]) -> None:
+        entries = (_encode(Entry(one, 0, 0, self.running_us)) for one in summaries)
+        self.number([Numbered(number, one, False) for number, one in enumerate(entries, self.state.last_sequence + 1)])
 
     def settle(self, upto: int) -> list[Numbered]:
         """Remove and return the numbered readings up to an acknowledged sequence number."""

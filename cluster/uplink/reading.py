@@ -34,6 +34,8 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
     """Whether this only reports that a retained reading was withdrawn, and is no reading of its own."""
     computed_by: tuple[Definition, ...] = ()
     """For a condition's result, that condition and those that it consumes, as they were defined at the time."""
+    summary_of: tuple[str, str] | None = None
+    """For a summary: the id of its report, and the fingerprint of the privacy rules that its readings have passed."""
 
     @property
     def is_withdrawal(self) -> bool:
@@ -68,6 +70,8 @@ class PrivacyRules(Protocol):
 
     hold_us: int
     """The longest time for which the rules hold a reading back."""
+    fingerprint: str
+    """Differs between different rules, and is the same after a restart."""
 
     def apply(self, reading: Reading) -> Leaves | Withheld:
         """Return what may leave of a reading. The reading is the caller's copy, and may be changed in place."""
@@ -80,6 +84,7 @@ class NoPrivacyRules:
     """Lets every reading leave unchanged."""
 
     hold_us = 0
+    fingerprint = ""
 
     def apply(self, reading: Reading) -> Leaves:
         return Leaves(reading)

@@ -10,6 +10,7 @@ from cluster.wire.results import SCOPE_ATTRIBUTE
 INTEREST_SHOWN = 100
 """The characters of the interest filter that the status lines show."""
 TAKEN, SENT, UNWANTED, REFUSED, NOT_RETAINED = "taken", "sent", "unwanted", "refused", "not_retained"
+SUMMARISED, SUMMARIES = "summarised", "summaries"
 WITHHELD, DROPPED = "withheld:", "dropped:"
 """The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
 EXPLANATIONS = {
@@ -76,6 +77,14 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How long readings have waited without any of them leaving, also during an outage. Planned waits do not count."""
     damaged: list[str] = []
     """The damaged files that were moved aside within the last day, and are still in the data directory."""
+    placed_reports: int = 0
+    summarised: int = 0
+    """The readings that went into summaries instead of being sent."""
+    summaries: int = 0
+    """The closed summaries. Like a reading, each then counts as sent, dropped or refused."""
+    open_summaries: int = 0
+    summary_note: str = ""
+    """Why the latest reading for a placed report was sent instead of summarised, or ""."""
 
 
 def status_lines(status: UplinkStatus) -> list[str]:
@@ -98,6 +107,8 @@ def status_lines(status: UplinkStatus) -> list[str]:
         ("outbox", f"{outbox}; {status.numbered:,} unacknowledged"),
         ("totals", totals),
     ]
+    if status.placed_reports or status.summarised:
+        rows.append(("reports", _savings(status)))
     rows += [("withheld", f"{one}: {EXPLANATIONS[one]}") for one in UNDECIDED if status.withheld.get(one)]
     if ahead_s := status.clock_ahead_s:
         side = "ahead" if ahead_s > 0 else "behind"
@@ -106,6 +117,15 @@ def status_lines(status: UplinkStatus) -> list[str]:
         rows.append(("last loss", f"{duration_text(status.last_loss_s)} ago: {status.last_loss}"))
     rows += [("problem", problem) for problem in status.problems]
     return [f"{label:<10} {text}" for label, text in rows]
+
+
+def _savings(status: UplinkStatus) -> str:
+    summaries = status.summaries + status.open_summaries
+    readings = status.summarised + max(status.sent - status.summaries, 0)
+    return (
+        f"{status.placed_reports} placed here; {status.summarised:,} readings in {summaries:,} summaries "
+        f"({status.open_summaries:,} open), {(status.summarised - summaries) / max(readings, 1):.0%} saved"
+    ) + (status.summary_note and f"; {status.summary_note}")
 
 
 def _shortened(filter: str) -> str:

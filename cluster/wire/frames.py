@@ -60,6 +60,7 @@ VERSION = 1
 ACKNOWLEDGE_NONE = 0
 ACKNOWLEDGE_MATCHED = 1
 ACKNOWLEDGE_STORED = 2
+ACKNOWLEDGE_SUMMARIES = 3
 
 OVERLOADED = "overloaded: "
 """Prefix of a reason in `Acknowledged.rejected` when the publication was delivered but could not be stored."""
@@ -184,6 +185,9 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     Every level is acknowledged on the wire, because the acknowledgement also grants credit. At level 0, the
     acknowledgement may be delayed by one tick (50 ms) while credit remains. At level 2, the acknowledgement waits until
     the matching publications are on disk in the matched output, which requires `Welcome.stores`.
+
+    Level 3 is level 1 for a gateway's summaries (`InterestChanged.reports`). Each reaches only its report, and none is
+    stored or retained.
     """
     lengths: bytes
     """uint32 per publication: its size in `payload`."""
@@ -432,6 +436,8 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     """`info`, `warning`, `critical`, "" for none, or None to keep it. Requires `Welcome.revises`."""
     if_revision: str | None = None
     """Refuse a change unless the condition has this revision. Requires `Welcome.revises`."""
+    place: str | None = None
+    """`gateways`, `cluster`, or None to keep it. Requires `Welcome.places`."""
 
 
 class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
@@ -499,6 +505,8 @@ class Advertise(Frame, frozen=True, array_like=True, tag=22, gc=False):
     """Counts the client instance's connections. A client follows no answer from an earlier connection."""
     card: bytes = b""
     """A description of the source for discovery, which does not affect interest."""
+    summarises: bool = False
+    """Whether the source is a gateway that can summarise readings for `InterestChanged.reports`."""
 
 
 class Unadvertise(Frame, frozen=True, array_like=True, tag=23, gc=False):
@@ -602,6 +610,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive."""
     revises: bool = False
     """Whether the Define frame supports `severity` and `if_revision`."""
+    places: bool = False
+    """Whether the Define frame supports `place`."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -881,13 +891,15 @@ class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     severity: str = ""
     """One of "info", "warning" and "critical", or "" if none is set."""
     revision: str = ""
-    """An opaque value for `if_revision`, which changes with the text, the sources and the severity."""
+    """An opaque value for `if_revision`, which changes with the text, sources, severity and place."""
     skipped: int = 0
     """The number of readings that the rule has skipped since it was last edited, moved or loaded from disk."""
     skipped_reason: str = ""
     """The most frequent reason for skipping them."""
     warning: str = ""
-    """In the reply to an edit that has discarded the rule's state: a message for the user."""
+    """In the reply to a definition: a message for the user, such as that the rule's state was discarded."""
+    place: str = "cluster"
+    """Where its readings are aggregated: "cluster" or "gateways"."""
 
 
 class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
@@ -951,6 +963,17 @@ class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):
     """
 
 
+class PlacedReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A report for which a gateway may send summaries in place of readings."""
+
+    id: str
+    """Identifies this version of the condition in its summaries."""
+    filter: str
+    """The readings that the report wants."""
+    rule: str
+    """The report's rule, without `then`."""
+
+
 class InterestChanged(Frame, frozen=True, array_like=True, tag=87, gc=False):
     """Whether any subscription wants a source's readings: the reply to Advertise, and each later change."""
 
@@ -970,6 +993,10 @@ class InterestChanged(Frame, frozen=True, array_like=True, tag=87, gc=False):
     """Why the source does not get the answers that it asked for."""
     refused: Refused | None = None
     """Set if the announcement is invalid or not permitted."""
+    reports: list[PlacedReport] | None = []
+    """With `Advertise.summarises`: the reports that `wanted` and `filter` leave out, or None if they are unchanged."""
+    publishes: str = ""
+    """With `reports`: a filter for the readings that the gateway may publish, and so summarise, or "" for all."""
 
 
 class LeaseRenewed(Frame, frozen=True, array_like=True, tag=88, gc=False):

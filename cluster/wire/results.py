@@ -52,6 +52,8 @@ They contain no data from readings.
 """
 NOTE_ATTRIBUTE: Final = "condition_note"
 """The name of the attribute that says why an alarm has ended, if the cause is a change of its condition."""
+PLACES: Final = ("cluster", "gateways")
+"""Where a condition's readings can be aggregated."""
 SEVERITY_ATTRIBUTE: Final = "condition_severity"
 """The name of the attribute with the severity that the condition had when it published the result, if any."""
 SEVERITIES: Final = ("info", "warning", "critical")

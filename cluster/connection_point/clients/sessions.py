@@ -133,6 +133,7 @@ class Sessions:
                 defines=True,
                 retires=True,
                 revises=True,
+                places=True,
                 interest=True,
                 rejects=True,
                 cluster=self._membership.cluster,

@@ -24,6 +24,7 @@ from cluster.connection_point.journal import Journal, RemovePublisher, Took
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.conditions.audience import (
+    SummaryAudience,
     addressed,
     has_results,
     needs_addressing,
@@ -92,6 +93,7 @@ class NotificationIntake:
         # Rules consume most readings without a result. If no publisher waits either, one sync per tick is enough.
         can_wait = message.can_wait and not self._journal.is_due
         unstored: list[int] = []
+        summaries = SummaryAudience(message, self._table.placed) if message.summaries else None
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
@@ -104,7 +106,8 @@ class NotificationIntake:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.
                 unstored += runs
             if session.subscriptions.replays:
-                self._replays.collect(session, chunk, message.written)
+                own = chunk if summaries is None else summaries.addressed(session, chunk)
+                self._replays.collect(session, own, message.written)
             repeated: Collection[int | None] = ()
             if duplicates or session.durable is not None or session.subscriptions.shared_any:
                 # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
@@ -117,6 +120,8 @@ class NotificationIntake:
                     self._tokens.hold_until_admitted(
                         session, session.queue.last, tokens_of(exit_point, message, waiting)
                     )
+            if summaries is not None:
+                chunk = summaries.addressed(session, chunk)
             chunk = self._filter(session, chunk, is_addressed)
             if session.folds and len(chunk):
                 chunk, results = self._folds.take(session, chunk)

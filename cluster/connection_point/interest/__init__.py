@@ -18,5 +18,6 @@ Unknown means wanted:
     roles          validates an announcement, and applies the user's role to it
     known_sources  all sources of the cluster, and this connection point's answer for each
     wishes         the distinct filters of this connection point's subscriptions
+    placements     the reports for which gateways send summaries instead of readings
     awake          waits until the sources that a subscription wants have stopped sleeping
 """

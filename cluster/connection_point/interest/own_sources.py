@@ -9,9 +9,11 @@ from functools import partial, reduce
 
 from msgspec.structs import replace
 
+from cluster.conditions.placement import GATEWAYS_GAUGE, SUMMARISING_GAUGE
 from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.interest.peers import Peers
+from cluster.connection_point.interest.placements import Placements, why_unsummarised
 from cluster.connection_point.interest.roles import check_sizes, permitted
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
@@ -20,12 +22,13 @@ from cluster.connection_point.state.output import Output
 from cluster.errors import FilterError, RefusedError
 from cluster.interest.announcement import Announcement, without
 from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, form_of, includes, union
+from cluster.interest.cards import details_of
 from cluster.language import encode_normal, tree_of_normal
 from cluster.language.printer import text_of
 from cluster.messages.interest import AnnouncedSource, SourcesChanged, SourcesWanted
 from cluster.quota import may_take
 from cluster.users.permission import Permission
-from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, Refused
+from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, PlacedReport, Refused
 
 NARROW_MS = 5000
 """How long interest must stay narrower before it is sent. Otherwise a flapping dashboard would switch sensors."""
@@ -72,6 +75,11 @@ class OwnSource:
     lease_end_ms: int | None = 0
     """When the source starts to send everything, unless it has received `round`; None until the next tick."""
     timers: set[int] = field(default_factory=set)
+    placements: Placements | None = None
+    """The placements from which `reports` was computed."""
+    reports: dict[str, PlacedReport] = field(default_factory=dict)
+    """For a gateway: the placed reports that its readings can match, by name."""
+    owes_reports: bool = True
 
 
 class OwnSources:
@@ -95,6 +103,9 @@ class OwnSources:
         """(sync, id) of the sources that wait for a sync."""
         self._widened: list[OwnSource] = []
         self.changes = self.untracked = 0
+        self.placements = Placements()
+        self.gateway_counts: Counter[str] = Counter()
+        """The gauges that count the gateways of each placed report."""
 
     # Frames -------------------------------------------------------------------------------------------------------
 
@@ -148,6 +159,7 @@ class OwnSources:
             frame.lease_ms,
             basis,
             frame.card,
+            frame.summarises and frame.detail and not why_unsummarised(permission),
         )
         warning = ""
         if permission.interest == "none":
@@ -170,6 +182,7 @@ class OwnSources:
         source = self._by_session.get(session.key, {}).pop(number, None)
         if source is not None:
             del self.by_id[source.announced.id]
+            self._set_reports(source, {})
             decrement(self._user_counts, source.permission.user)
             self._announced.pop(source.announced.id, None)
             self._withdrawn[source.announced.id] = is_lost and (source.sent != WANTS_ALL or source.heard < source.round)
@@ -196,6 +209,39 @@ class OwnSources:
                 self._send(self._open(source.session, source.frame, source), WANTS_ALL, is_known=False, is_wider=True)
             except (FilterError, RefusedError) as error:
                 self._give_up(source.session, _refusal(source.frame, error))
+
+    # Placed reports -----------------------------------------------------------------------------------------------
+
+    def place(self, placements: Placements) -> None:
+        self.placements = placements
+        self.changed |= dict.fromkeys(self.by_id)
+
+    def _follow_placements(self, source: OwnSource) -> None:
+        if source.placements is not self.placements:
+            source.placements = self.placements
+            is_gateway = source.frame.summarises or "edge" in details_of(source.frame.card)
+            self._set_reports(source, self.placements.fed_by(source.announcement) if is_gateway else {})
+
+    def _set_reports(self, source: OwnSource, reports: dict[str, PlacedReport]) -> None:
+        for gauge in (GATEWAYS_GAUGE, SUMMARISING_GAUGE) if source.announced.summarises else (GATEWAYS_GAUGE,):
+            self.gateway_counts.update(gauge + name for name in reports)
+            for name in source.reports:
+                decrement(self.gateway_counts, gauge + name)
+        source.owes_reports |= reports != source.reports and source.frame.summarises and bool(source.announced.basis)
+        source.reports = reports
+
+    def _with_reports(self, source: OwnSource, reply: InterestChanged) -> InterestChanged:
+        """Add a gateway's reports to a reply, or the reason why it gets none."""
+        self._follow_placements(source)
+        is_owed, source.owes_reports, permission = source.owes_reports, False, source.permission
+        if not (source.reports and source.frame.summarises and source.announced.basis):
+            return reply
+        if not source.announced.summarises:
+            return replace(reply, warning=f"no readings are summarised, because {why_unsummarised(permission)}")
+        if not is_owed:
+            return replace(reply, reports=None)
+        publishes = "" if permission.unrestricted_publish else permission.publishes
+        return replace(reply, reports=list(source.reports.values()), publishes=publishes)
 
     # Other connection points --------------------------------------------------------------------------------------
 
@@ -242,7 +288,10 @@ class OwnSources:
             self.changed[self._syncing.popleft()[1]] = None
         for _ in range(min(most, len(self.changed))):
             if (source := self.by_id.get(self.changed.popitem()[0])) is not None:
+                self._follow_placements(source)
                 self._update(source)
+                if source.owes_reports and source.reply_ms is None:
+                    self._send(source, source.sent, is_known=source.is_known)
                 if source.reply_ms is not None and self._is_due(source, source.reply_ms):
                     self._send(source, WANTS_ALL, is_known=False)
 
@@ -304,7 +353,7 @@ class OwnSources:
         tree = tree_of_normal(form) if form else None
         text, round = "" if tree is None else text_of(tree), source.round * is_wider
         reply = InterestChanged(frame.number, frame.version, is_known, bool(answer), text, round, source.warning)
-        self._out.write(source.session, reply)
+        self._out.write(source.session, self._with_reports(source, reply))
 
 
 def _refusal(frame: Advertise, error: FilterError | RefusedError) -> InterestChanged:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from cluster.conditions.runner import OF_READINGS
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.interest.awake import Awake
 from cluster.connection_point.interest.known_sources import KnownSources
 from cluster.connection_point.interest.own_sources import OwnSources
 from cluster.connection_point.interest.peers import Peers
+from cluster.connection_point.interest.placements import Placements
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
@@ -16,7 +18,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.interest.directory import SourceDirectory
 from cluster.language.normalise import Work
-from cluster.messages import Again
+from cluster.messages import Again, Definition
 from cluster.messages.interest import AboutInterest, AskAwake, SourcesAwake, SourcesChanged, SourcesWanted
 from cluster.wire import frames
 
@@ -43,6 +45,7 @@ class InterestTracker:
         listing: SourceDirectory,
     ) -> None:
         self._ticks = ticks
+        self._table, self._private = table, config.folding.private
         clock = self._clock = Clock(1)
         """Counts from the first Tick, so that a deadline that was set before it does not pass at once."""
         self._membership = membership
@@ -92,6 +95,20 @@ class InterestTracker:
         if self.known.wishes is not None:
             self.known.wishes.changed[session, number] = None
             self.is_busy = True
+
+    def place(self, definitions: list[Definition]) -> None:
+        """Follow the cluster's list of conditions."""
+        placements, placed = Placements(definitions, self._private), self._table.placed
+        if placements.definitions == self._own.placements.definitions:
+            return
+        changed = placed.keys() ^ placements.ids.keys()
+        placed.clear()
+        placed |= placements.ids
+        for number, session in self._table.sessions.items():
+            if session.client_id in changed:
+                self.subscription_changed(number, OF_READINGS)
+        self._own.place(placements)
+        self.is_busy = True
 
     def received(self, sender: int, message: AboutInterest) -> None:
         if sender not in self._peers.slots:
@@ -191,4 +208,5 @@ class InterestTracker:
             "sources_untracked": own.untracked,
             "interest_changes": own.changes,
             "interest_overloads": self.known.overloads,
+            **own.gateway_counts,
         }

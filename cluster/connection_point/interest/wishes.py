@@ -30,6 +30,8 @@ class Wish:
     """A filter, and the clients that subscribe with it."""
 
     form: bytes
+    is_placed: bool
+    """Whether the clients are reports that are placed on gateways."""
     clients: Counter[str] = field(default_factory=Counter)
     rows: tuple[int, ...] = ()
     sources: dict[tuple[int, int], None] = field(default_factory=dict)
@@ -37,7 +39,7 @@ class Wish:
 
     def counts_for(self, source: AnnouncedSource) -> bool:
         """Return whether the filter can wake this source. A client's own subscriptions do not."""
-        return len(self.clients) > (source.client_id in self.clients)
+        return len(self.clients) > (source.client_id in self.clients) and not (self.is_placed and source.summarises)
 
 
 def wakes(session: Session, number: int) -> bool:
@@ -57,11 +59,12 @@ class Wishes:
 
     def __init__(self, table: ClientTable) -> None:
         self._sessions = table.sessions
+        self._placed = table.placed
         self.changed = {(key, number): None for key, one in table.sessions.items() for number in one.subscriptions.held}
         """The subscriptions, as (session, number), that `update_one` has yet to look at."""
         self.boxes: Boxes[tuple[Wish, int]] = Boxes()
         """An index with one box for each conjunction of each filter, keyed by (filter, the conjunction's position)."""
-        self._wishes: dict[bytes, Wish] = {}
+        self._wishes: dict[tuple[bytes, bool], Wish] = {}
         self._subscriptions: dict[tuple[int, int], tuple[Wish, str]] = {}
 
     def update_one(self) -> tuple[Wish | None, Wish | None]:
@@ -83,9 +86,10 @@ class Wishes:
             return None
         if shared_name(form) or (session.is_condition and number == OF_RESULTS):
             return None  # it receives only results; the rule that reads the sources has a subscription of its own
-        wish = self._wishes.get(form)
+        key = form, session.client_id in self._placed
+        wish = self._wishes.get(key)
         if wish is None:
-            wish = self._wishes[form] = Wish(form)
+            wish = self._wishes[key] = Wish(*key)
             wish.rows = tuple(self.boxes.add(filter_box(one), (wish, index)) for index, one in enumerate(decoded(form)))
         return wish
 
@@ -95,7 +99,7 @@ class Wishes:
             return None
         del wish.clients[client_id]
         if not wish.clients:
-            del self._wishes[wish.form]
+            del self._wishes[wish.form, wish.is_placed]
             for row in wish.rows:
                 self.boxes.remove(row)
         return wish if len(wish.clients) < 2 else None

@@ -137,8 +137,10 @@ class PublicationIntake:
         if sum(columns.unpack(columns.UINT32, frame.lengths)) != size:
             raise Refusal("malformed", "Publish.lengths and Publish.payload do not fit")
         stored = frame.acknowledge == frames.ACKNOWLEDGE_STORED
-        if not stored and frame.acknowledge not in (frames.ACKNOWLEDGE_NONE, frames.ACKNOWLEDGE_MATCHED):
+        if not frames.ACKNOWLEDGE_NONE <= frame.acknowledge <= frames.ACKNOWLEDGE_SUMMARIES:
             raise Refusal("malformed", f"acknowledge level {frame.acknowledge}")
+        if frame.valid_for_ms and frame.acknowledge == frames.ACKNOWLEDGE_SUMMARIES:
+            raise Refusal("malformed", "summaries cannot be retained")
         if stored and not self._stores:
             raise Refusal("malformed", "acknowledge level stored: this cluster has no matched output (output.path)")
         if not 0 <= frame.time_us < 1 << 62:
@@ -206,6 +208,8 @@ class PublicationIntake:
             is_single_reading,
             publications.home,
         )
+        if frame.acknowledge == frames.ACKNOWLEDGE_SUMMARIES:
+            run = replace(run, has_summaries=True)
         self._recent.accepted.append(run)
         # A refused publication is replaced by a placeholder instead of being removed. The sequence thus has no gap, and
         # the refusal reaches the client in order, as a rejection by the matchers.

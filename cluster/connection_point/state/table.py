@@ -28,6 +28,8 @@ class ClientTable:
     """The sessions, by number, that may have `Session.stalled_ms` set."""
     due_wills: dict[PublicationId, DueWill] = field(default_factory=dict)
     """The wills of persistent sessions, from when they are due until they are acknowledged and deleted from disk."""
+    placed: dict[str, str] = field(default_factory=dict)
+    """The `PlacedReport.id` of each condition that is placed on gateways, by the client id of its session."""
     shared_rules: SharedRules = field(init=False)
 
     def __post_init__(self) -> None:

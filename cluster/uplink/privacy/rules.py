@@ -65,6 +65,7 @@ class Privacy:
     ) -> None:
         self.settings = settings
         self._salt = salt
+        self.fingerprint = self._hashed(repr(settings))
         self._payloads, self._knows_rules = payloads or PayloadReader(), payloads is not None
         self._readings, self._raw = _tree_of(settings.readings), _tree_of(settings.raw)
         self._never = None if settings.never is None else Never(settings.never, self._payloads)

@@ -35,6 +35,7 @@ from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.client import Client
 from cluster.conditions.definition import read_definition, scope_of
+from cluster.conditions.placement import check_place
 from cluster.conditions.recipients import sinks_of
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.folding.hints import subscription_hints
@@ -60,7 +61,7 @@ TRIALS_MAX: Final = 3
 """Maximum concurrent trials. One more is allowed for an operator, and each restricted user may run one."""
 LISTED: Final = (
     *("name", "text", "of", "kind", "user", "state", "reason"),
-    *("severity", "revision", "skipped", "skipped_reason"),
+    *("severity", "revision", "skipped", "skipped_reason", "place"),
 )
 STATE_NOTES: Final = {
     "live": "",
@@ -90,6 +91,8 @@ class _Draft(_Named):
     text: str
     of: list[Name] = msgspec.field(default_factory=list)
     severity: Name | None = None
+    place: Name = "cluster"
+    """The stored condition's place, for the check. Saving keeps the place."""
 
 
 class _Tried(_Draft):
@@ -401,8 +404,10 @@ class AlarmsScreen:
 
     async def _check(self, caller: Caller, draft: _Draft) -> Document:
         """Validate a draft, and return the warnings about it, its sinks, and its entry for the configuration file."""
-        one = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "")
+        one = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "", place=draft.place)
+        check_place(one)
         options = {name: value for name, value in (("of", list(one.of)), ("severity", one.severity)) if value}
+        options |= {"place": one.place} if one.is_placed else {}
         entry = options | {"filter": one.text} if options else one.text
         text = yaml.safe_dump({"conditions": {one.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf)
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop

@@ -69,7 +69,8 @@ export const outcomeView = () =>
 function request({ form, stored }) {
   const of = form.kind === "text" ? form.of.split(/[\s,]+/).filter(Boolean) : [];
   const staysUnset = stored && !stored.severity && form.severity === EMPTY.severity;
-  return { name: form.name.trim(), text: textOf(form), of, severity: staysUnset ? undefined : form.severity };
+  const severity = staysUnset ? undefined : form.severity;
+  return { name: form.name.trim(), text: textOf(form), of, severity, place: stored?.place };
 }
 
 /** Validate the rule, and run it on the past. @param {Draft} own */

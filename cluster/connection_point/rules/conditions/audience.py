@@ -9,10 +9,12 @@ readings twice, and a condition would consume its own results. So a result is de
 * a condition defined with `of`, which receives nothing but results, whatever attributes clients publish.
 
 The NGSI server's own records, and its internal attributes in an entity, are delivered only to that server.
+A gateway's summary is delivered only to the report for which it was computed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -21,15 +23,17 @@ import numpy as np
 from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree, asks_for
-from cluster.conditions.runner import OF_RESULTS
+from cluster.conditions.placement import report_id
+from cluster.conditions.runner import OF_RESULTS, generation_of
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
+from cluster.folding.summary import summary_in
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm, conjunctions_naming
 from cluster.language.tree import Tree
-from cluster.messages import ValidPublication
+from cluster.messages import Deliver, ValidPublication
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
 from cluster.wire.reserved import CHANGE_ATTRIBUTES, RECORD_ATTRIBUTES
@@ -39,6 +43,39 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _NAME_BYTES = NAME_ATTRIBUTE.encode()
 _raw_attributes = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 _encode = msgspec.msgpack.Encoder().encode
+
+
+class SummaryAudience:
+    """Addresses the summaries in one Deliver message. `placed` is `ClientTable.placed`."""
+
+    def __init__(self, message: Deliver, placed: Mapping[str, str]) -> None:
+        self._placed = placed
+        self._summaries = {
+            (run.publisher, run.instance, run.first_sequence + at)
+            for run in message.summaries
+            for at in range(run.count)
+        }
+
+    def addressed(self, session: Session, chunk: Chunk) -> Chunk:
+        """Remove the summaries that are not for this session from a batch of notifications."""
+        own, kept = self._report_of(session), []
+        for run, sequence, payload in zip(
+            columns.unpack(UINT32, chunk.run),
+            columns.unpack(columns.UINT64, chunk.sequence),
+            columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
+            strict=True,
+        ):
+            is_summary = (*chunk.runs[run][:2], sequence) in self._summaries
+            summary = summary_in(_attributes(payload)) if is_summary and own else None
+            kept.append(not is_summary or (summary is not None and summary.report == own))
+        return chunk if all(kept) else chunk.select(np.flatnonzero(kept))
+
+    def _report_of(self, session: Session) -> str:
+        if not session.is_condition or session.durable is None:
+            return ""
+        # A session that migrates here has no instance yet, and a restarted process may have no definitions yet.
+        known = self._placed.get(session.client_id)
+        return known or report_id(session.client_id, generation_of(session.durable.instance))
 
 
 def needs_addressing(runs: list[tuple[str, int, int]]) -> bool:

@@ -94,7 +94,7 @@ class ConditionRequests:
         else:
             if frame.action == "retire" and frame.number is not None:
                 definition = Definition(shared_name(session.subscriptions.held[frame.number].normal_form))
-            details = frame.device, frame.severity, frame.if_revision, self._clock.time_us / 1e6
+            details = frame.device, frame.severity, frame.if_revision, self._clock.time_us / 1e6, frame.place
             request = ConditionRequest(0, frame.action, _of(definition, session.permission), *details)
             self._ask(connection, frame.request, request)
         cost = MERGE_US * merges
@@ -204,5 +204,7 @@ def _frame(request: int, answer: ConditionAnswer) -> frames.Defined | frames.Ref
     listed = []
     for one in answer.definitions:
         fields = one.name, one.text, one.of, one.kind, one.user, one.state, one.reason, one.severity, one.revision
-        listed.append(frames.DefinedCondition(*fields, *answer.skipped.get(one.name, (0, "")), answer.warning))
+        listed.append(
+            frames.DefinedCondition(*fields, *answer.skipped.get(one.name, (0, "")), answer.warning, one.place)
+        )
     return frames.Defined(request, listed, answer.retired)

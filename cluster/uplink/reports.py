@@ -1,0 +1,110 @@
+"""The reports that the destination has placed on this gateway, and what a reading adds to each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from typing import Any, NamedTuple
+
+import msgspec
+
+from cluster.errors import FilterError
+from cluster.folding.keys import Key, Per
+from cluster.folding.lexer import SECOND
+from cluster.folding.needs import ValueCheck, key_needs, value_needs
+from cluster.folding.query_parser import parse_query
+from cluster.folding.report import BY_TIME, ReportRule
+from cluster.folding.rows import FoldLimits
+from cluster.interest.announcement import names_of
+from cluster.language import normal_matches, parse
+from cluster.language.context import NO_CONTEXT
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import NormalForm
+from cluster.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
+from cluster.wire.frames import PlacedReport
+from cluster.wire.origin import ORIGIN_CLUSTER
+
+REPORTS_MAX = 64
+ATTRIBUTES_BYTES = 1024
+"""The most that a summary keeps of its newest reading."""
+NUMBER_MAX = 1e290
+"""A sum of larger numbers could become infinite, which JSON cannot express."""
+HOLD_MIN_US, HOLD_MAX_US = 300 * SECOND, 8 * 3600 * SECOND
+"""The limits on how long a summary stays open. Between them, that is a third of the report's period."""
+AHEAD_US = 60 * SECOND
+
+Slot = tuple[str, Key, int]
+"""Identifies an open summary: (the report's id, the key, the end of the period)."""
+
+
+class Contribution(NamedTuple):
+    """What one reading adds to one report."""
+
+    report: Report
+    slot: Slot
+    at_us: int
+    values: list[Any]
+    attributes: dict[str, Any]
+
+    @property
+    def fits(self) -> bool:
+        """Whether a summary can hold it."""
+        is_finite = all(abs(one) < NUMBER_MAX for one in self.values if type(one) is float)
+        return is_finite and len(msgspec.msgpack.encode(self.attributes)) <= ATTRIBUTES_BYTES
+
+
+class Report:
+    """One placed report. The constructor raises FilterError if this gateway cannot run its rule."""
+
+    def __init__(self, placed: PlacedReport, form: NormalForm, permitted: NormalForm) -> None:
+        query = parse_query(placed.rule, WIDEST_LIMITS)
+        if not query.waits_for_gateways:
+            raise FilterError("it is not a report with 'late'")
+        self.id, self.form, self.rule = placed.id, form, ReportRule(query, FoldLimits(), NO_CONTEXT)
+        self.needs_order = any(one.aggregate.function in BY_TIME for one in query.show or ())
+        third_us = query.every // 3 if isinstance(query.every, int) else HOLD_MAX_US
+        self.hold_us = min(max(third_us, HOLD_MIN_US), HOLD_MAX_US)
+        self._per, self._values, self._permitted = query.per or Per(()), ValueCheck(query, NO_CONTEXT), permitted
+        tested = {name for atoms in (*form, *permitted) for atom in atoms for name in names_of(atom)}
+        self._names = {*tested, *key_needs(query), *value_needs(query), EDGE_TIME, ORIGIN_TIME, ORIGIN_CLUSTER}
+
+    def contribution(self, attributes: dict[str, Any], now_us: int) -> Contribution | None:
+        """Return what a matching reading adds, or None if the cluster must see it, to skip, refuse or date it."""
+        key, first_s = self._per.key(attributes, ""), first_accepted_s(attributes, inf)
+        if key is None or first_s is None or first_s * SECOND > now_us + AHEAD_US:
+            return None
+        if self._values.unusable(attributes) is not None or not normal_matches(self._permitted, attributes):
+            return None
+        at_us, kept = round(first_s * SECOND), {name: one for name, one in attributes.items() if name in self._names}
+        return Contribution(
+            self, (self.id, key, self.rule.period_end(at_us)), at_us, self.rule.inputs(attributes), kept
+        )
+
+
+class PlacedReports:
+    """The parsed form of `InterestChanged.reports`.
+
+    Attributes:
+        wanted: The readings that any of the reports wants.
+        unsummarised: The readings of those reports that this gateway cannot run. `problem` has a reason.
+    """
+
+    def __init__(self, reports: Sequence[PlacedReport] = (), publishes: str = "") -> None:
+        self.ids = {one.id for one in reports}
+        self.running: list[Report] = []
+        self.wanted: NormalForm = ()
+        self.unsummarised: NormalForm = ()
+        self.problem = ""
+        permitted = None
+        for one in reports:
+            form: NormalForm = ((),)
+            try:
+                form = parse(one.filter, WIDEST_LIMITS).normal_form
+                if len(self.running) >= REPORTS_MAX:
+                    raise FilterError(f"a gateway summarises for at most {REPORTS_MAX} reports")
+                permitted = permitted or parse(publishes or "true", WIDEST_LIMITS).normal_form
+                self.running.append(Report(one, form, permitted))
+            except FilterError as error:
+                self.unsummarised += form
+                self.problem = f"the report {one.rule[:100]!r} cannot run here: {error.reason}"
+            self.wanted += form

@@ -1,0 +1,186 @@
+"""Summarises the readings that only placed reports want, after the privacy rules and in the outbox's transaction.
+
+A reading is sent or summarised, never both, because a reading that is sent reaches every report that it matches. A
+summary is *open* while it takes readings. It is then numbered like a reading, and so arrives exactly once. It closes:
+
+* at the end of its period, before the uplink reports progress beyond that, or after `Report.hold_us`;
+* at once if it is the first for its report, because the cluster waits only for gateways that it has recently heard;
+* before a reading of its key is sent, if the report depends on their order.
+
+The raw readings are gone, so new privacy rules cannot be applied to a summary. It is discarded instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from cluster.folding.gateways import RECENT_US
+from cluster.folding.summary import Summary
+from cluster.folding.windows import NEVER, Tally
+from cluster.language import normal_matches
+from cluster.uplink.ends import Destination
+from cluster.uplink.outbox import Outbox
+from cluster.uplink.reading import PrivacyRules, Reading
+from cluster.uplink.reports import Contribution, PlacedReports, Slot
+from cluster.uplink.status import DROPPED, SUMMARIES, SUMMARISED
+from cluster.wire.reserved import SUMMARY
+
+OPEN_MAX = 10_000
+PAGES = 256
+"""The open summaries are saved in this many parts, so that one reading does not rewrite them all."""
+OBSOLETE = "obsolete_summary"
+
+
+class OpenSummary(msgspec.Struct, array_like=True):
+    summary: Summary
+    privacy: str
+    """The fingerprint of the privacy rules that its readings have passed."""
+    due_us: int
+    newest_us: int
+    attributes: dict[str, Any]
+    """What the report uses of the newest reading."""
+
+
+Page = dict[Slot, OpenSummary]
+
+
+class Summaries:
+    """The open summaries of an uplink. In each transaction, call `follow` first and `save` last.
+
+    Attributes:
+        note: Why the latest reading that a report wanted was not summarised, or "".
+    """
+
+    def __init__(self, outbox: Outbox, destination: Destination) -> None:
+        self._outbox, self._destination = outbox, destination
+        self._placed: PlacedReports | None = None
+        self._privacy = self.note = ""
+        self._load()
+
+    def _load(self) -> None:
+        saved = (self._outbox.store.load(f"summaries {number}") for number in range(PAGES))
+        self._pages: list[Page] = [msgspec.msgpack.decode(one, type=Page) if one else {} for one in saved]
+        self.count = sum(map(len, self._pages))
+        self._due_us = 0 if self.count else NEVER
+        """No open summary is due before this time."""
+        self._changed: set[int] = set()
+        self._heard_us: dict[str, int] = {}
+        """When a summary for each report was last due at once."""
+        self._placed = None
+
+    def follow(self, privacy: PrivacyRules | None) -> None:
+        """Undo the changes of a failed transaction, and discard the summaries that must no longer leave."""
+        if self._changed:
+            self._load()
+        placed = self._destination.placed
+        if privacy is None or not self._destination.knows_interest:
+            return
+        if (placed, privacy.fingerprint) != (self._placed, self._privacy):
+            self._placed, self._privacy, self._heard_us, self.note = placed, privacy.fingerprint, {}, ""
+            for slot in [slot for slot, one in self._all() if not self.is_current((slot[0], one.privacy), privacy)]:
+                self._close(slot, 0)
+                self.count_obsolete()
+
+    def save(self) -> None:
+        for number in self._changed:
+            self._outbox.store.save(f"summaries {number}", msgspec.msgpack.encode(self._pages[number]))
+
+    def committed(self) -> None:
+        self._changed.clear()
+
+    def are_numbered(self, until_us: int) -> bool:
+        """Return whether all summaries that are due by this time have their numbers on disk."""
+        return not self._changed and (not self.count or self._due_us > until_us)
+
+    def is_current(self, basis: tuple[str, str], privacy: PrivacyRules) -> bool:
+        """Return whether a summary with this `Reading.summary_of` may still leave."""
+        return basis[0] in self._destination.placed.ids and basis[1] == privacy.fingerprint
+
+    def count_obsolete(self) -> None:
+        cause = "summaries were discarded, because the privacy rules or the placed reports have changed"
+        self._outbox.count_loss(DROPPED + OBSOLETE, cause)
+
+    def take(self, reading: Reading, now_us: int) -> bool:
+        """Add a wanted reading in its outgoing form to the summaries. Return False if it must be sent instead."""
+        found = self._contributions(reading, now_us)
+        if not found:
+            return False
+        usable, destination = [one for one in found if one is not None and one.fits], self._destination
+        if normal_matches(destination.plain_interest or (), reading.attributes):
+            self.note = "a subscriber, a sink or another condition upstream wants the readings themselves"
+        elif normal_matches(destination.placed.unsummarised, reading.attributes):
+            self.note = destination.placed.problem
+        elif reading.key or reading.valid_for_ms:
+            self.note = "retained readings are not summarised"
+        elif len(usable) < len(found):
+            self.note = "a reading lacks a usable key, value or time, is too large, or is not permitted"
+        elif self.count + sum(self._find(one.slot) is None for one in usable) > OPEN_MAX:
+            self.note = f"{OPEN_MAX:,} summaries are open, which is the limit"
+        else:
+            for one in usable:
+                self._add(one)
+            self._outbox.count(SUMMARISED)
+            self.note = ""
+        return not self.note
+
+    def _contributions(self, reading: Reading, now_us: int) -> list[Contribution | None]:
+        reports = self._destination.placed.running if reading.summary_of is None else ()
+        attributes = reading.attributes
+        return [one.contribution(attributes, now_us) for one in reports if normal_matches(one.form, attributes)]
+
+    def _add(self, contribution: Contribution) -> None:
+        report, slot, at_us, values, attributes = contribution
+        page = self._change(slot)
+        if (one := page.get(slot)) is None:
+            summary, due_us = Summary(report.id, 0, report.rule.new_pane()), min(at_us + report.hold_us, slot[2])
+            one = page[slot] = OpenSummary(summary, self._privacy, due_us, at_us, attributes)
+            self.count += 1
+        if at_us - self._heard_us.get(report.id, 0) > RECENT_US // 2:
+            self._heard_us[report.id], one.due_us = at_us, 0
+        self._due_us = min(self._due_us, one.due_us)
+        if at_us >= one.newest_us:
+            one.newest_us, one.attributes = at_us, attributes
+        one.summary.readings += 1
+        for partial, value in zip(one.summary.pane, values, strict=True):
+            if value is None:
+                continue
+            if isinstance(partial, Tally):
+                partial.add(value)
+            else:
+                partial.add(value, at_us)
+
+    def close_due(self, until_us: int, most: int) -> list[Reading]:
+        """Close up to `most` of the summaries that are due, oldest first. The caller must number them."""
+        if self._due_us > until_us:
+            return []
+        due = sorted((one.due_us, slot) for slot, one in self._all() if one.due_us <= until_us)
+        closed = [self._close(slot, until_us) for _, slot in due[:most]]
+        self._due_us = min((one.due_us for _, one in self._all()), default=NEVER)
+        return closed
+
+    def close_before(self, reading: Reading, now_us: int, most: int) -> list[Reading]:
+        """Close up to `most` of the summaries that must precede a reading. The caller must number them."""
+        found = self._contributions(reading, now_us) if self.count else ()
+        slots = [one.slot for one in found if one and one.report.needs_order and self._find(one.slot)]
+        return [self._close(slot, reading.time_us) for slot in slots[:most]]
+
+    def _close(self, slot: Slot, time_us: int) -> Reading:
+        one = self._change(slot).pop(slot)
+        self.count -= 1
+        self._outbox.count(SUMMARIES)
+        one.summary.shift(-one.newest_us)
+        return Reading(one.attributes | {SUMMARY: one.summary.text}, time_us=time_us, summary_of=(slot[0], one.privacy))
+
+    def _all(self) -> Iterator[tuple[Slot, OpenSummary]]:
+        return (item for page in self._pages for item in page.items())
+
+    def _find(self, slot: Slot) -> OpenSummary | None:
+        return self._pages[crc32(slot[1]) % PAGES].get(slot)
+
+    def _change(self, slot: Slot) -> Page:
+        self._changed.add(number := crc32(slot[1]) % PAGES)
+        return self._pages[number]
