@@ -88,7 +88,7 @@ def install(commit, folder):
     if not (manual.ROOT / ".git").exists() or (manual.ROOT / ".git/shallow").exists():
         pytest.skip("needs the commits of earlier releases: clone the whole history")
     (folder / "bin").mkdir(parents=True)
-    archive = subprocess.check_output(["git", "archive", commit, "actors", "autoscaler", "cluster"], cwd=manual.ROOT)
+    archive = subprocess.check_output(["git", "archive", commit, ":!tests", ":!docs"], cwd=manual.ROOT)
     subprocess.run(["tar", "-x"], cwd=folder, input=archive, check=True)
     (folder / "bin/kittiwake").write_text(f'#!/bin/sh\nPYTHONPATH="{folder}" exec "{processes.COMMAND[0]}" "$@"\n')
     (folder / "bin/kittiwake").chmod(0o700)
@@ -106,7 +106,7 @@ async def publish_and_read(url, n):
 
     async with asyncio.timeout(processes.PATIENCE_S), connect(url) as client:
         if n == 1:
-            await client.define("changes", "exists n then only n != told(n)")
+            await client.define("changes", "exists n then when n > 0 per n")
             await client.publish({"last": 0}, key="last", valid_for=3600)
             for name in ("first", "second"):
                 async with connect(url, client_id=name, durable=True) as durable:
