@@ -30,9 +30,9 @@ class Wish:
     """A filter, and the clients that subscribe with it."""
 
     form: bytes
-    is_placed: bool
-    """Whether the clients are reports that are placed on gateways."""
     clients: Counter[str] = field(default_factory=Counter)
+    is_placed: bool = False
+    """Whether the clients are reports that are placed on gateways."""
     rows: tuple[int, ...] = ()
     sources: dict[tuple[int, int], None] = field(default_factory=dict)
     """The sources, as (slot, id), that are known to be wanted because of this filter."""
@@ -89,7 +89,7 @@ class Wishes:
         key = form, session.client_id in self._placed
         wish = self._wishes.get(key)
         if wish is None:
-            wish = self._wishes[key] = Wish(*key)
+            wish = self._wishes[key] = Wish(form, is_placed=key[1])
             wish.rows = tuple(self.boxes.add(filter_box(one), (wish, index)) for index, one in enumerate(decoded(form)))
         return wish
 
