@@ -77,7 +77,7 @@ class DeliveryError(KittiwakeError):
 class UndeliverableError(DeliveryError):
     """The destination has refused the batch, because of its size or of a notification in it."""
 
-    failure = "refused"
+    failure: Failure = "refused"
 
 
 class InvalidError(UndeliverableError):
