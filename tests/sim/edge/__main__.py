@@ -6,20 +6,22 @@ import sys
 
 import click
 
+from tests.sim.edge import placed, scenario
 from tests.sim.edge.mutants import MUTANTS
-from tests.sim.edge.scenario import play
 
 
 @click.command()
 @click.option("--seeds", default=100, show_default=True, help="How many seeds to run.")
 @click.option("--first", default=0, show_default=True, help="The first of them.")
 @click.option("--mutants", is_flag=True, help="Print for every mutant the first seed that catches it.")
-def main(seeds, first, mutants):
+@click.option("--reports", is_flag=True, help="Run four gateways with placed reports instead.")
+def main(seeds, first, mutants, reports):
     """Run a gateway and a cluster under cuts, crashes, failing disks and wrong clocks."""
     numbers = range(first, first + seeds)
+    play = placed.play if reports else scenario.play
     if mutants:
         missed = 0
-        for name, (mutant, symptom) in MUTANTS.items():
+        for name, (mutant, symptom) in (placed.MUTANTS if reports else MUTANTS).items():
             with mutant():
                 failures = ((seed, play(seed).failure or "") for seed in numbers)
                 found = next(((seed, failure) for seed, failure in failures if symptom in failure), None)

@@ -209,10 +209,13 @@ class UplinkProcess:
             line.is_silent = silently
             line.close() if not silently else None
 
+    def ends(self):
+        return (self.machine.source, self.home), (self.machine.destination, self.upstream)
+
     def step(self):
         """Exchange bytes with both brokers, and take a turn. Raises Killed."""
         machine, uptime_us = self.machine, self.now.uptime_us
-        for end, broker in ((machine.source, self.home), (machine.destination, self.upstream)):
+        for end, broker in self.ends():
             line, is_upstream = self.lines.get(end), broker is self.upstream
             if line is not None and (line.is_closed or end.closing is not None):
                 self.lines.pop(end).close()
