@@ -39,10 +39,10 @@ UPLINKS = Row(
         Panel(
             "Readings",
             "Readings per second of all selected uplinks: stored in the outbox, accepted by the destination, wanted "
-            "by nobody, and withheld by a privacy rule.",
+            "by nobody, summarised for a report, and withheld by a privacy rule.",
             tuple(
                 Query(rate(f"outbox_{what}_total", of=EDGES), what)
-                for what in ("taken", "sent", "unwanted", "withheld")
+                for what in ("taken", "sent", "unwanted", "summarised", "withheld")
             ),
             unit="cps",
             width=8,

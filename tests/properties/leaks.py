@@ -4,9 +4,9 @@
            MQTT over WebSocket*, Sparkplug*, a link from an MQTT broker*, the uplink's `down`*
       -> site -> bolt:  SDK, replay of the output, MQTT, $SYS, HTTP, NGSI, a webhook, a link, MQTT over WebSocket*,
                         httpCustom*, the sinks for chat*, Apprise*, Kafka* and PostgreSQL*, a link to an MQTT broker*,
-                        a gateway's `down`*, the web page*
+                        a gateway's `down`*, the web page*, Web Push*
                         must lack everything of acme's
-              -> city:  the uplink, links with privacy rules to a cluster and to an MQTT broker*
+              -> city:  the uplink, a gateway's summaries*, links with privacy rules to a cluster and to an MQTT broker*
                         must lack the private values
 
 The ways with a star are left out of a `quick` run. The web page includes its feed, map, alarms, history and
@@ -49,12 +49,15 @@ from actors.uplink.gateway import running_gateway
 from actors.web.site import Site
 from cluster import connect
 from cluster.client.address import parse_url
+from cluster.config import settings_from
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import KittiwakeError
 from cluster.links.directions import LinkOptions
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, PublishPacket, SubscribePacket, TopicRequest, Will
 from cluster.uplink import destination
+from cluster.uplink.privacy.rules import Privacy
+from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
 from tests.support.brokers.edge import edge_broker
@@ -67,6 +70,7 @@ from tests.support.waiting import PATIENCE_S, deadline, until
 from tests.support.web.browser import served
 from tests.support.web.http_api import ServedApi, login, set_users
 from tests.support.web.ngsi import ngsi_api
+from tests.support.web.push import decrypted, push_settings, register
 
 NAME, POWER, LAT, LON, WITHHELD = "Zyxwanabel", 2349.171875, 40.417234, -3.703712, "withheldmark"
 PULSE = 6_180.34375
@@ -115,6 +119,7 @@ CONDITIONS = (
     "when t > 30 per station",
     "when t > 30 per publisher(), topic",
     "when t > 30 per all",
+    "when t > 30 per customer, topic",
     *(f"show {shown} within 100 readings" for shown in ("max(value)", "max(watts)", "max(latitude)", "max(t)")),
     *(f"show max({name}) within 100 readings per topic" for name in ("t", "value")),
 )
@@ -236,7 +241,7 @@ class World:
             mqtt=self.mqtt | {"port": 0},
             metrics={"enabled": False},
             down={"filters": [] if self.quick else ['topic starts_with "down/"']},
-            web={"api": True, "quantities": ["t"]},
+            web={"api": True, "quantities": ["t"], "push": None if self.quick else push_settings(self.hook)},
             output={"path": "output", "all": True, "payloads": True},
             sinks={
                 "bolt": sink | {"webhook": webhook},
@@ -261,6 +266,29 @@ class World:
         if not self.quick:
             there = await self._foreign(("city", "mqtt link"))
             await self._link("city-mqtt", source, there, rules=folder / "rules.yaml", payloads=payloads)
+            await self._summarise(Privacy(settings_from(rules, PrivacySettings, "privacy"), b"salt", payloads))
+
+    async def _summarise(self, privacy):
+        """Connect the site to a broker that wants no readings, but reports of the private values."""
+        names = "topic", "t", "name", "who", "station", "power", "watts", "value", "lat", "lon", "latitude"
+        text = f"true then show count(), {', '.join(f'last({one})' for one in names)} every 1s per topic late 1h"
+        town = await self.enter(
+            edge_broker(self.folder / "town", conditions={"all": {"place": "gateways", "filter": text}})
+        )
+        gateway = running_gateway(
+            name="summaries",
+            directory=self.folder / "summaries",
+            upstream=BrokerSettings(await self.tapped_url(("city", "summaries"), town, is_request=True)),
+            outbox=OutboxSettings(),
+            down=DownSettings(),
+            prefix="",
+            home=Dialer.to(self.account("root", self.site.url)),
+            home_prefix="root/",
+            privacy=privacy,
+        )
+        self.summarising = up = (await self.enter(gateway)).up
+        await up.subscribed()
+        await until(lambda: up.status().placed_reports and up.status().interest != "true")
 
     async def _foreign(self, key):
         """Start a broker that a link knows only by MQTT, and record what is sent to it."""
@@ -269,7 +297,8 @@ class World:
 
     def _notified(self, request):
         if (way := request.target.rpartition("/")[2]) != "root":
-            self.received["bolt", way] += repr(request.headers).encode() + request.body
+            body = decrypted(request.body) if way == "push" else request.body
+            self.received["bolt", way] += repr(request.headers).encode() + body
         return 200
 
     async def _link(self, name, source, there, topics=(), **settings):
@@ -355,6 +384,8 @@ class World:
         await self._gateway("barn", await self.enter(edge_broker(self.folder / "barn")), upstream, ("true",))
         self.page = await self.enter(aiohttp.ClientSession(self.api.url, cookie_jar=aiohttp.CookieJar(unsafe=True)))
         assert (await self.page.post("/login", json={"user": "bolt", "password": "bolt-secret"})).status == 200
+        self.stack.enter_context(patch("actors.web.push.outbox.BURST", 1 << 20))  # a count would hide the marks
+        assert await register(self.page, self.hook, "push", "bolt") == 200
         feed = await self.enter(self.page.ws_connect("/live"))
         await feed.send_json({"ask": 1, "quantity": "t"})
         self._record("map", feed)
@@ -575,6 +606,7 @@ class World:
             await self.arrived([("city", "uplink"), *links], [(tag, way, kind) for tag, kind in tags])
         results = await self.root.subscribe("exists condition")
         last = dict.fromkeys(("t", "value", "watts", "latitude"), HIGHEST) | {"topic": "last", "station": "last"}
+        last["customer"] = "last"
         await self.root.publish(last | {"t": 0, "value": 0})
         await self.root.publish(last)
         waiting = set(self.conditions)
@@ -595,6 +627,9 @@ class World:
         await self.arrived([key for key in keys if key[1] not in asked], [("TheEnd",)])
         if not self.quick:
             await self._ask_page()
+            await until(
+                lambda: (status := self.summarising.status()).summaries and not status.open_summaries + status.numbered
+            )
 
     def check(self):
         leaks = {}

@@ -7,12 +7,13 @@ import asyncio
 import pytest
 
 from cluster.connection_point.rules.conditions import audience
+from cluster.folding.report import ReportRule
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink.privacy import copies, results, rules
 from cluster.uplink.privacy.names import Names
 from cluster.uplink.privacy.never import Never
 from cluster.users import permission
-from tests.properties.leaks import BOLT_RECEIVES, SINKS, Leak, run
+from tests.properties.leaks import BOLT_RECEIVES, POWER, SINKS, Leak, run
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
 describe, slow = PayloadReader.describe, pytest.mark.slow
@@ -53,6 +54,15 @@ def test_a_leak_is_found(tmp_path, monkeypatch, name):
 
 
 @slow
+def test_a_private_value_in_a_summary_is_found(tmp_path, monkeypatch):
+    inputs = ReportRule.inputs
+    monkeypatch.setattr(ReportRule, "inputs", lambda rule, attributes: inputs(rule, attributes | {"power": POWER}))
+    with pytest.raises(Leak) as found:
+        asyncio.run(run(tmp_path, 0))
+    assert found.value.ways_out == {("city", "summaries")}
+
+
+@slow
 def test_every_way_shows_a_role_that_is_not_applied(tmp_path, monkeypatch):
     of_user = permission._of_user
     monkeypatch.setattr(permission, "_of_user", lambda text, *given: of_user(widened(text), *given))
@@ -65,7 +75,7 @@ def test_every_way_shows_a_role_that_is_not_applied(tmp_path, monkeypatch):
     assert {way for _, way in found.value.ways_out} >= {
         *("sdk", "rule", "shared rule", "durable", "retained", "replay", "mqtt", "mqtt retained", "events", "latest"),
         *("ngsi", "ngsi queries", "sink", "link", "web socket", "custom", "mqtt link", "down", "map", "page", *SINKS),
-        "console",
+        *("console", "push"),
     }
 
 
