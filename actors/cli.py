@@ -52,7 +52,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("policy", "policy", "Check a scaling policy."),
         CommandEntry("backup", "backup", "Back up a cluster's data, users and configuration."),
         CommandEntry("restore", "backup", "Verify a backup, and restore it in a new folder."),
-        CommandEntry("store", "store", "Move data to PostgreSQL, and print dead letters."),
+        CommandEntry("store", "store", "Move data to PostgreSQL, or undo an upgrade."),
         CommandEntry("config", "config", "Check a configuration, or show examples and a systemd unit."),
     ),
     "Security": (
