@@ -32,6 +32,7 @@ from cluster.config.changes import with_changes
 from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
+from cluster.health import PUSH_SINK
 from cluster.users.names import INTERNAL_USER
 
 RELOADED = "sinks.json"
@@ -160,6 +161,8 @@ async def _log_removed(admin: Admin, sinks: dict[str, Sink], log: Callable[[str]
     if found["missing"]:
         return False
     configured = {client_id_of(*one) for one in sinks.items()}
+    if push := (await admin.sinks())["sinks"].get(PUSH_SINK):
+        configured.add(push["client_id"])
     for one in found["clients"]:
         if one["client_id"] not in configured:
             queued = f"{one['client_id']}, a removed sink, has {one['waiting']:,} queued notifications"

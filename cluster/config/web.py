@@ -8,11 +8,6 @@ from msgspec import Meta
 
 from cluster.config.base import File, Port, Positive, Settings
 from cluster.config.listeners import TlsFiles
-from cluster.config.sinks import SESSION_PREFIX
-
-PUSH_SINK = "web.push"
-"""The name under which Web Push is listed among the sinks, whose own names have no dot."""
-PUSH_CLIENT_ID = f"kittiwake/{SESSION_PREFIX}{PUSH_SINK}"
 
 _Word = Annotated[str, Meta(min_length=1, max_length=40)]
 

@@ -10,15 +10,16 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cluster.config import Config
-from cluster.config.sinks import Sink
-from cluster.config.web import PUSH_CLIENT_ID, PUSH_SINK
-from cluster.health import BACKLOG_GAUGES
+from cluster.config.sinks import SESSION_PREFIX, Sink
+from cluster.health import BACKLOG_GAUGES, PUSH_SINK
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
+from cluster.users.names import INTERNAL_USER
 
 if TYPE_CHECKING:
     from cluster.coordinator.shared import SharedState
 
+PUSH_CLIENT_ID = f"{INTERNAL_USER}/{SESSION_PREFIX}{PUSH_SINK}"
 SILENT_MS = 15_000
 """After this long without a report, the sinks count as down."""
 

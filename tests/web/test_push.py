@@ -361,6 +361,8 @@ async def test_five_kills_lose_no_alarm_and_send_no_foreign_one(tmp_path):
             await until(lambda round=round: service.shown("c00.0")[2 * round :])
             child.process.kill()
         expected = {f"{one}.{n}": [f"warm: {one}-{k}" for k in range(10)] for one in customers for n in range(50)}
+        for name in expected:
+            await until(lambda name=name: len(service.shown(name)) >= 10)
         await screens_become(service, **expected)
 
 

@@ -26,9 +26,9 @@ from actors.web.push.audience import Audience
 from actors.web.push.protocol import PushSender
 from actors.web.push.records import NOT_CHOSEN, SENT, WAITING, Phone, PushedAlarm, PushRecords
 from cluster.client import Notification
-from cluster.config.web import PUSH_SINK
 from cluster.errors import RefusedError, RejectedError
 from cluster.failure_policy import FailurePolicy
+from cluster.health import PUSH_SINK
 from cluster.helpers.turns import Turn, in_turns
 from cluster.quota import Quota, with_reserve
 

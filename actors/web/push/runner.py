@@ -32,8 +32,10 @@ from actors.web.site import Site
 from actors.web.users import KnownUsers
 from cluster.client import Client
 from cluster.config.sinks import Sink
-from cluster.config.web import PUSH_CLIENT_ID, PUSH_SINK, WebPush
+from cluster.config.web import WebPush
+from cluster.coordinator.sinks import PUSH_CLIENT_ID
 from cluster.errors import KittiwakeError, SessionError
+from cluster.health import PUSH_SINK
 
 TICK_S = 1.0
 """Interval for storing which messages are sent, reading the users, reporting, and starting again."""
