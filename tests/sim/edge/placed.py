@@ -159,10 +159,18 @@ def _summarised_before_privacy():
     return together(wrapped(Uplink, "_form", form), wrapped(Summaries, "take", take))
 
 
+def _unordered():
+    return wrapped(Summaries, "close_before", lambda *_: [])
+
+
+def _sent_and_summarised():
+    return together(wrapped(Summaries, "take", lambda take, *given: take(*given) and False), _unordered())
+
+
 MUTANTS = {
     "summarised-before-privacy": (_summarised_before_privacy, "differ"),
-    "counted-twice": (lambda: wrapped(Summaries, "take", lambda take, *given: take(*given) and False), "differ"),
+    "counted-twice": (_sent_and_summarised, "differ"),
     "summaries-not-saved": (lambda: wrapped(Summaries, "save", lambda *_: None), "differ"),
     "progress-before-summaries": (lambda: wrapped(Summaries, "are_numbered", lambda *_: True), "differ"),
-    "reading-overtakes-summary": (lambda: wrapped(Summaries, "close_before", lambda *_: []), "differ"),
+    "reading-overtakes-summary": (_unordered, "differ"),
 }
