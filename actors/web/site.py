@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -27,6 +28,8 @@ class Site:
     """The console's admin client. None uses the coordinator named in the cluster's `run.json`."""
     is_main: bool = field(default=False, kw_only=True)
     """Whether the cluster has started this server. It then takes Web Push over from any `kittiwake web`."""
+    writing_records: asyncio.Lock = field(default_factory=asyncio.Lock, kw_only=True)
+    """Lets the console and Web Push take turns, because they write their records under one client id."""
     files: PageFiles = field(default_factory=PageFiles)
     demo: dict[str, int] | None = None
     """The status of `kittiwake demo` for the page's header, or None outside the demo."""

@@ -19,7 +19,7 @@ from msgspec import Meta
 from actors.web.console.alarms.records import RecordStore
 from actors.web.portal.alarm_log import Result
 from actors.web.push.protocol import PushAddress
-from cluster.config import Config
+from actors.web.site import Site
 from cluster.helpers.turns import in_turns
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -91,9 +91,9 @@ class PushRecords:
         verify: Raises if another server may have written since the records were loaded.
     """
 
-    def __init__(self, config: Config, secret: bytes, verify: Callable[[], None]) -> None:
+    def __init__(self, site: Site, secret: bytes, verify: Callable[[], None]) -> None:
         self.verify = verify
-        self._store = RecordStore(config)
+        self._store = RecordStore(site.config, site.writing_records)
         self._secret = hmac.digest(secret, b"push digests", "sha256")
         self._cipher = AESGCM(hmac.digest(secret, b"push records", "sha256"))
         self.unsaved: dict[type, dict[int | str, Phone | PushedAlarm | None]] = {kind: {} for kind in _WHAT}

@@ -104,7 +104,7 @@ class PushRunner:
         config, secret, gate = self._config, await ngsi_key(self._config), await self._users.gate()
         if self._users.are_unknown:  # nobody would be permitted, and the waiting alarms would be discarded
             raise KittiwakeError("the users cannot be read")
-        records, sender = PushRecords(config, secret, verify), PushSender(self._settings, secret)
+        records, sender = PushRecords(self._site, secret, verify), PushSender(self._settings, secret)
         source = AlarmSource(
             config, Sink(filter="condition is string"), lambda: internal_client(config, f"push-{secrets.token_hex(4)}")
         )

@@ -55,9 +55,9 @@ def filter_of(what: str) -> str:
 class RecordStore:
     """Reads and writes the records of all users. `what` names a kind of record. Methods raise KittiwakeError."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, writing: asyncio.Lock | None = None) -> None:
         self._config = config
-        self._writing = asyncio.Lock()  # a second connection with the same client id would end the first
+        self._writing = writing or asyncio.Lock()  # a second connection with the same client id would end the first
         # One instance for all records, because each connection point scans the instances several times a second.
         self._instance, self._sequence = FIRST_INSTANCE + secrets.randbits(61), 1
         self._key = b""

@@ -133,7 +133,7 @@ class AlarmsScreen:
         self._views = UserViews(lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None))
         self._devices = devices
         self._not_measured = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings)).not_measured
-        store = RecordStore(site.config)
+        store = RecordStore(site.config, site.writing_records)
         self._acknowledgements = Acknowledgements(store, watch.answers)
         self._history = history.AlarmHistory(site.config, watch, store)
         self._trying: dict[Trial, str] = {}
