@@ -91,17 +91,18 @@ class LaneSockets:
             if self._settings.tls is None:
                 return (await self._loop.create_connection(make, host, port))[0]
             (family, kind, protocol, _, address), *_ = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-            connection = socket.socket(family, kind, protocol)
             try:
-                connection.setblocking(False)
-                await self._loop.sock_connect(connection, address)
-                context = self._context(connection, server=False)
+                with contextlib.ExitStack() as on_failure:
+                    connection = on_failure.enter_context(socket.socket(family, kind, protocol))
+                    connection.setblocking(False)
+                    await self._loop.sock_connect(connection, address)
+                    context = self._context(connection, server=False)
+                    # The transport closes the socket from here on. It may still use it after a cancellation.
+                    on_failure.pop_all()
                 name = None if context is None else ""
                 return (await self._loop.create_connection(make, sock=connection, ssl=context, server_hostname=name))[0]
-            except BaseException as error:
-                connection.close()
-                if isinstance(error, ssl.SSLError):
-                    self._log_failure(host, error)
+            except ssl.SSLError as error:
+                self._log_failure(host, error)
                 raise
 
     async def _accept(self, make: MakeProtocol, accepted: socket.socket) -> None:

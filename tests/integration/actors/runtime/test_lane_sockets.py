@@ -216,3 +216,22 @@ async def test_unusable_files_prevent_the_start(tmp_path):
     Authority(tmp_path).certificate("machine", expired=True)
     with pytest.raises(ConfigError, match="has expired"):
         await check_start(config)
+
+
+@conversation
+async def test_a_cancellation_at_the_end_of_the_handshake_does_not_break_the_next_connection(files):
+    closed = asyncio.Event()
+
+    class Cancelling(asyncio.Protocol):
+        def connection_made(self, transport):
+            connecting.cancel()
+
+        def connection_lost(self, exc):
+            closed.set()
+
+    async with echoing(files) as port:
+        connecting = asyncio.create_task(LaneSockets(LaneSettings(files)).connect(Cancelling, OTHER_MACHINE, port))
+        await asyncio.wait([connecting])
+        assert connecting.cancelled()
+        assert await is_echoed(files, OTHER_MACHINE, port)
+        await closed.wait()
