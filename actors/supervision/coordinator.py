@@ -116,7 +116,8 @@ class CoordinatorActor:
     async def prepare(self) -> None:
         """Load everything that `start` needs in a detached cluster."""
         check_release(self._release)
-        await asyncio.to_thread(importlib.import_module, "actors.cluster_services")
+        for module in ("cluster_services", "sinks.supervisor", *(["web.child"] if self._settings.web.enabled else [])):
+            await asyncio.to_thread(importlib.import_module, f"actors.{module}")
         await self._prepare()
 
     async def start(
@@ -199,7 +200,7 @@ class CoordinatorActor:
         options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node, on=only)
         if not reserves_cpu:
             options["num_cpus"] = 0
-        return actor_class(CoordinatorActor).options(**options).remote(*self._arguments, self._release)
+        return actor_class(CoordinatorActor).options(**options).remote(*self._arguments, RELEASE)
 
     async def stands_by(self) -> int:
         """Wait until this standby coordinator is ready to take over, and return its pid.

@@ -91,6 +91,7 @@ class UpgradeTrial:
         ]
         await self._wake(sleepers)
         async with fleet:
+            await fleet.settle()
             rows = [await self._measure(step, fleet) for step in self._plan]
             # A will that the broker still holds would arrive in this time.
             await asyncio.gather(self._wake(sleepers), asyncio.sleep(self._config.mqtt.will_hold_s))
@@ -139,7 +140,8 @@ class UpgradeTrial:
             await asyncio.sleep(0.05)
 
     async def _measure(self, step: str, fleet: MixedFleet) -> dict[str, Any]:
-        ledger, wills = self._clients.ledger, fleet.ledger.verdict().counts["wills"]
+        ledger, before = self._clients.ledger, fleet.ledger.verdict().counts
+        first = ledger.mark()
         traffic = asyncio.create_task(fleet.run())
         await asyncio.sleep(self._options.hold)
         begin, offline = time.monotonic(), []
@@ -155,13 +157,15 @@ class UpgradeTrial:
         await self._wait("every subscriber receives from every publisher", lambda: ledger.has_passed(mark))
         end = time.monotonic()
         traffic.cancel()
+        after = (await fleet.settle()).counts
         row = {
             "step": step,
             "commands": commands,
             "gap_s": round(ledger.pause_s(begin, end, [("persistent", "qos-1")]), 1),
             "pause_s": round(ledger.pause_s(begin, end), 1),
             "fleet_s": round(offline[-1] - offline[0], 1),
-            "wills": (await fleet.settle()).counts["wills"] - wills,
+            "lost": ledger.count(first, mark)["lost"] + after["lost"] - before["lost"],
+            "wills": after["wills"] - before["wills"],
             "took_s": round(end - begin, 1),
         }
         print(row, file=sys.stderr)
