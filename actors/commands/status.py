@@ -107,6 +107,7 @@ async def _snapshot(config: Config) -> TopView:
 def overview(view: TopView, config: Config, width: int, *, color: bool = False) -> str:
     addresses, mqtt = client_addresses(config, view.status), member_addresses(view.status, "mqtt_address")
     failed = view.status.get("users", {}).get("failed")
+    release = view.status.get("coordinator", {}).get("release")
     scheme = SCHEME if config.client_port.tls is None else TLS_SCHEME
     directory = str(config.directory)
     home = str(Path.home())
@@ -120,6 +121,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *mqtt_line(mqtt, config),
             *rules_line(view.status),
             f"data in {directory if config.store.url is None else 'the store'}",
+            *([f"release {release}"] if release else []),
             *page_lines(view.status),
             *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
             *output_line(view.status, config),
@@ -265,8 +267,6 @@ def describe(document: ClusterStatus) -> str:
         summary.append(plural(document["sessions"], "client"))
     if document.get("lost"):
         summary.append(f"{plural(document['lost'], 'process')} LOST")
-    if release := document.get("coordinator", {}).get("release"):
-        summary.append(f"release {release}")
     lines = [", ".join(summary)]
     process = document.get("coordinator")
     if process is not None:
