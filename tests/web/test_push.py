@@ -108,6 +108,8 @@ async def test_phones_get_their_choice_and_the_end_follows_the_start_across_a_re
                 while await RecordStore(fleet.broker.config).load("pushed", bytes):
                     await asyncio.sleep(0.02)
             retained = await (await fleet.boss.subscribe("exists record", initial="valid")).caught_up()
+    async with edge_broker(tmp_path) as broker:
+        assert list((await broker.admin.end_sink_sessions([]))["ended"]) == [sinks.PUSH_CLIENT_ID]
     token = service.requests[-1].headers["Authorization"].removeprefix("vapid t=").removesuffix(f", k={key}")
     public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), decoded(key))
     claims = jwt.decode(token, public, ["ES256"], audience=f"http://127.0.0.1:{service.port}")

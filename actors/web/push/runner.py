@@ -31,7 +31,7 @@ from actors.web.push.records import PushRecords
 from actors.web.site import Site
 from actors.web.users import KnownUsers
 from cluster.client import Client
-from cluster.config.sinks import Sink
+from cluster.config.sinks import SESSION_VARIABLE, Sink
 from cluster.config.web import WebPush
 from cluster.coordinator.sinks import PUSH_CLIENT_ID
 from cluster.errors import KittiwakeError, SessionError
@@ -99,6 +99,8 @@ class PushRunner:
             if client.closed or client.reconnections:
                 raise SessionError("the connection to the cluster was interrupted")
 
+        if SESSION_VARIABLE not in client.context:  # `kittiwake sink prune` deletes only sessions with this mark
+            await client.set_context({SESSION_VARIABLE: secrets.token_hex(8)})
         held = [await client.take_up(number) for number in client.held]
         subscription = held[0] if held else await client.subscribe(results_filter(), policy="drop_oldest", wakes=False)
         config, secret, gate = self._config, await ngsi_key(self._config), await self._users.gate()
