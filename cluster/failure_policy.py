@@ -5,6 +5,7 @@ reports the result. Only the head can become a dead letter.
 
     failure   several items were sent          one item was sent
     outage    send half after a growing delay  retry after a growing delay, until `give_up_s`
+    stalled   the same                         the same; in doubt after STALLED_S
     unclear   the same                         the same; in doubt after UNCLEAR_MAX such failures
     refused   send half at once                dead letter; in doubt after REFUSALS_MAX of them without an arrival
     invalid   (does not occur)                 dead letter, because the caller itself has refused the item
@@ -19,6 +20,9 @@ this connection. An outage in between discards the count of breaks.
 A destination that fails on everything also looks the same as a run of bad items. While the head is *in doubt*, it is
 kept and retried as in an outage, and the caller *probes*: it sends each later item once, alone and in order. As soon as
 anything arrives, the destination is known to work, and the items that have failed get one last attempt.
+
+"Stalled" is nearly always an outage, and a recovering destination often fails again. An arrival therefore counts only
+against the head, which gets UNCLEAR_MAX further attempts.
 """
 
 from __future__ import annotations
@@ -27,12 +31,13 @@ import math
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
-Failure = Literal["outage", "unclear", "refused", "invalid", "broken"]
+Failure = Literal["outage", "stalled", "unclear", "refused", "invalid", "broken"]
 
 BREAKS_MAX = 5
 """An item that breaks the connection this many times in a row, while it is sent alone, counts as refused."""
 UNCLEAR_MAX = 5
 REFUSALS_MAX = 20
+STALLED_S = 60.0
 DOUBT_S = 300.0
 """How long after the last probe the items are probed again. A refused head then becomes a dead letter, because the
 caller sees only a window of its queue, and a longer run of bad items would otherwise block the queue for ever."""
@@ -123,7 +128,7 @@ class FailurePolicy:
         self.tried, self._last_attempts = max(0, self.tried - 1), max(0, self._last_attempts - 1)
 
     def probe_failed(self, now_s: float) -> None:
-        """Record that the item at the index `tried` has failed too, for another cause than an outage."""
+        """Record that the item at the index `tried` has failed too, or must not overtake."""
         self.tried, self._tried_s = self.tried + 1, now_s
 
     def failed(self, failure: Failure, count: int, now_s: float, requested_delay_s: float = 0.0) -> Decision:
@@ -131,12 +136,16 @@ class FailurePolicy:
         if count and self._failing_since_s is None:
             self._failing_since_s = now_s
         self._breaks = self._breaks + 1 if failure == "broken" and count == 1 else 0
-        is_overdue = self._failing_since_s is not None and now_s - self._failing_since_s >= self._give_up_s
+        failing_s = 0.0 if self._failing_since_s is None else now_s - self._failing_since_s
         if self.tried and self.has_evidence:
             self._last_attempts = self.tried
             self._delays = self._unclear = self.tried = 0
         self._arrivals, self.is_in_doubt = self._evidence.arrivals, False
-        if count == 1 and (is_overdue or self._blames_head(failure, now_s)):
+        if failure == "stalled":
+            self._last_attempts = min(self._last_attempts, 1)
+            if failing_s < STALLED_S:
+                failure, self._last_attempts = "outage", 0
+        if count == 1 and (failing_s >= self._give_up_s or self._blames_head(failure, now_s)):
             self.removed()
             return Decision(is_dead_letter=True)
         if count > 1 and failure == "refused":
@@ -153,19 +162,20 @@ class FailurePolicy:
 
     def _blames_head(self, failure: Failure, now_s: float) -> bool:
         """Return whether an item that has failed alone becomes a dead letter. Otherwise it may now be in doubt."""
-        if failure not in ("refused", "unclear"):
+        if failure not in ("refused", "unclear", "stalled"):
             return failure == "invalid" or self._breaks >= BREAKS_MAX
         if not self._can_probe:
             return failure == "refused"
         if self._last_attempts:
-            return True
+            self._unclear += failure == "stalled"
+            return failure != "stalled" or self._unclear >= UNCLEAR_MAX
         if has_waited := self.tried > 0 and now_s - self._tried_s >= DOUBT_S:
             self.tried = 0  # the destination may have recovered for all items but the head
         if failure == "refused" and (has_waited or self._evidence.refusals < REFUSALS_MAX):
             self._evidence.refusals += 1
             return True
         self._unclear += 1
-        self.is_in_doubt = failure == "refused" or self._unclear >= UNCLEAR_MAX
+        self.is_in_doubt = failure != "unclear" or self._unclear >= UNCLEAR_MAX
         if self.is_in_doubt and not self.tried:
             self.limit = 1
             self.probe_failed(now_s)

@@ -20,6 +20,7 @@ from actors.sinks.consumer import (
     DestinationGoneError,
     InvalidError,
     Progress,
+    StalledError,
     UnclearError,
     UndeliverableError,
 )
@@ -152,7 +153,8 @@ class Queue(Destination):
             except UndeliverableError as error:
                 finished[id] = f"subscription {id}: {error}"
             except DeliveryError as error:
-                failure = error
+                # Behind a proxy, one subscription's server can be down while another's works, which proves nothing.
+                failure = DeliveryError(str(error)) if isinstance(error, StalledError) else error
                 if not isinstance(error, UnclearError):  # otherwise the other subscriptions' handlers may work
                     break
         if failure is not None:

@@ -15,12 +15,19 @@ from typing import Any
 from apprise import Apprise, NotifyFormat
 from apprise.plugins import base
 
-from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UnclearError, UndeliverableError
+from actors.sinks.consumer import (
+    DeliveryError,
+    Destination,
+    StalledError,
+    SuspectError,
+    UnclearError,
+    UndeliverableError,
+)
 from actors.sinks.files import url_of
 from actors.sinks.messages import NOTICES, is_bare_test, message_id, message_text, render
 from actors.sinks.urls import without_url
 from cluster.client import Notification
-from cluster.config.sinks import REFUSING_STATUSES, UNCLEAR_STATUSES, AppriseSink
+from cluster.config.sinks import REFUSING_STATUSES, UNAVAILABLE_STATUSES, UNCLEAR_STATUSES, AppriseSink
 from cluster.errors import ConfigError
 
 _TRACKER: ContextVar[Any] | None = getattr(base, "_delivery_tracker", None)
@@ -94,7 +101,9 @@ class AppriseDestination(Destination):
         if self._reached:  # one bad recipient must not hold up the later messages to the others
             has_progress = len(self._reached) > reached_before
             raise SuspectError(f"only some recipients were reached: {reason}", has_progress=has_progress)
-        raise (UnclearError if statuses and statuses.issubset(UNCLEAR_STATUSES) else DeliveryError)(reason)
+        if statuses.issubset(UNAVAILABLE_STATUSES):  # also without a status, as when a mail server rejects a text
+            raise StalledError(reason)
+        raise (UnclearError if statuses.issubset(UNCLEAR_STATUSES) else DeliveryError)(reason)
 
     async def close(self) -> None:
         self._thread.shutdown(wait=False)

@@ -4,8 +4,8 @@ A notification is acknowledged only after the destination has accepted it. `clus
 a failure. The consumer keeps the notification meanwhile, because `Notification.refuse` would let later notifications
 overtake it. Memory is bounded by the client's receive window; everything else waits in the session's queue.
 
-Only a probe overtakes, and only notifications that have failed. If one of those arrives after all, the probe is written
-again in its own place, so that an alarm's end is still the last that the destination receives of it.
+Only a probe overtakes. If an earlier notification arrives after all, the probe is written again in its own place. That
+does not help a receiver that discards duplicates, so `Destination.outdated_by` keeps each alarm in order.
 
 The consumer reads `Client.notifications`. The SDK never sets that stream aside, so a notification keeps its position
 however long a destination is down.
@@ -21,7 +21,7 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from itertools import groupby, islice
 from typing import Literal, Self
 
@@ -92,6 +92,12 @@ class UnclearError(DeliveryError):
     failure = "unclear"
 
 
+class StalledError(DeliveryError):
+    """The failure looks like an outage, but a notification can cause it too, as when its handler times out."""
+
+    failure = "stalled"
+
+
 class SuspectError(DeliveryError):
     """The destination works otherwise, so a notification is probably at fault, as when it breaks the connection."""
 
@@ -121,6 +127,10 @@ class Destination(abc.ABC):
     @abc.abstractmethod
     async def write(self, batch: Sequence[Notification]) -> int:
         """Write the batch, or at least its first notification, and return how many. Raises DeliveryError."""
+
+    async def outdated_by(self, probe: Notification, earlier: Iterable[Notification]) -> list[Notification] | None:
+        """Return the earlier notifications that must not arrive after a probe, or None if it must not overtake."""
+        return []
 
     async def flush(self) -> None:
         """Store what must outlast the acknowledgement of the single notifications so far. Raises KittiwakeError."""
@@ -222,6 +232,8 @@ class Consumer:
         """The unacknowledged notifications of each lane that has a running task."""
         self._early: dict[int, Notification] = {}
         """For each lane, the probe that has arrived. It stays in the lane until it is the head."""
+        self._outdated: set[int] = set()
+        """The positions of the queued notifications that must not follow a probe that has arrived."""
         self._moved_s: dict[int, float] = {}
         """When each lane last started or advanced, on the monotonic clock."""
         self._written: deque[Notification] = deque()
@@ -366,6 +378,8 @@ class Consumer:
         del self._lanes[lane]
 
     async def _write(self, batch: list[Notification]) -> int:
+        if batch[0].position in self._outdated:
+            raise InvalidError("its alarm has started again, and the destination has accepted that start first")
         try:
             return await self._destination.write(batch)
         except DestinationGoneError as error:
@@ -395,6 +409,7 @@ class Consumer:
         if decision.is_dead_letter:
             reason = str(error) if isinstance(error, UndeliverableError) else f"gave up: {error}"
             if (head := queue.popleft()).position:
+                self._outdated.discard(head.position)
                 await head.reject(reason)
                 progress.dead_letters += 1
             else:
@@ -407,15 +422,20 @@ class Consumer:
             self._failing.add(lane)
             if progress.state == "running":
                 progress.state = "retrying"
-            await (
-                self._probe(lane, policy, decision.delay_s) if policy.is_in_doubt else self.retry.wait(decision.delay_s)
-            )
+            if policy.is_in_doubt:
+                await self._probe(lane, policy, decision.delay_s, error.failure)
+            else:
+                await self.retry.wait(decision.delay_s)
 
-    async def _probe(self, lane: int, policy: FailurePolicy, delay_s: float) -> None:
+    async def _probe(self, lane: int, policy: FailurePolicy, delay_s: float, failure: Failure) -> None:
         """Write the lane's untried notifications until one arrives. If none does, wait for the head's next attempt."""
-        queue = self._lanes[lane]
-        while policy.tried < len(queue) and self.progress.state != "paused":
+        queue, has_stalled = self._lanes[lane], False
+        while policy.tried < len(queue) and not (has_stalled or policy.has_evidence or self.progress.state == "paused"):
             probe = queue[policy.tried]
+            outdated = await self._destination.outdated_by(probe, islice(queue, policy.tried))
+            if outdated is None or (outdated and failure == "stalled"):  # a probe that times out may yet arrive
+                policy.probe_failed(time.monotonic())
+                continue
             try:
                 count = await self._write([probe])
             except DeliveryError as error:
@@ -423,20 +443,21 @@ class Consumer:
                 if error.has_progress:
                     return self.retry.evidence.record_arrival()
                 if error.failure == "outage":
-                    return await self.retry.wait(
-                        policy.failed("outage", 0, time.monotonic(), error.retry_after_s).delay_s
-                    )
+                    decision = policy.failed("outage", 0, time.monotonic(), error.retry_after_s)
+                    return await self.retry.wait(decision.delay_s)
                 policy.probe_failed(time.monotonic())
+                has_stalled = error.failure == "stalled"  # an overloaded destination gets only one probe per delay
                 continue
             if count != SKIPPED:
                 self._early[lane] = probe
+                self._outdated.update(one.position for one in outdated if one.position)
                 return self.retry.evidence.record_arrival()
             del queue[policy.tried]
             self.progress.skipped += 1
             self._written.append(probe)
             self._has_written.set()
         # A new notification ends the delay. The head goes first, so that a recovered destination gets them in order.
-        while delay_s > 0 and policy.tried >= len(queue) and not policy.has_evidence:
+        while delay_s > 0 and (has_stalled or policy.tried >= len(queue)) and not policy.has_evidence:
             await self.retry.wait(min(delay_s, IDLE_S))
             delay_s -= IDLE_S
         return None

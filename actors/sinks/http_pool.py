@@ -48,6 +48,8 @@ class Response:
     body: bytes = b""
     size: int = 0
     """The number of bytes received."""
+    is_requested: bool = False
+    """Whether the request has been written to a connection."""
 
 
 class HttpPool:
@@ -206,6 +208,7 @@ class _Connection(asyncio.Protocol):
         try:
             if self.is_open:
                 self.transport.write(request)
+                response.is_requested = True
             else:
                 self.connection_lost(None)
             await done

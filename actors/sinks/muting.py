@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 
 import msgspec
 
@@ -84,6 +84,20 @@ class MutingDestination(Destination):
         if name and self._released.get(name) is one:
             self._set(name, None)
         return count
+
+    async def outdated_by(self, probe: Notification, earlier: Iterable[Notification]) -> list[Notification] | None:
+        """Let only an alarm's next start overtake that alarm, so that the receiver ends up with the right state."""
+        if (name := alarm_of(probe)) is None:
+            return []
+        related = [one for one in earlier if one.what in STATE_NOTICES or alarm_of(one) == name]
+        own = [one for one in related if alarm_of(one) == name]
+        starts = sum(one.what in STARTS for one in own)
+        if probe.what not in STARTS:
+            return None if starts else []
+        await self._refresh()
+        if related and (name in self.held or self._is_muted(probe)):
+            return None  # a retry of the earlier end or notice would discard the held start
+        return own if starts <= 1 else None  # a recovery during the probe must not outdate a long history
 
     async def _withholds(self, name: str, one: Notification) -> bool:
         if not one.position:  # a released start, which its end may have overtaken

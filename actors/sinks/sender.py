@@ -20,10 +20,17 @@ from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UnclearError, UndeliverableError
+from actors.sinks.consumer import (
+    DeliveryError,
+    DestinationGoneError,
+    StalledError,
+    SuspectError,
+    UnclearError,
+    UndeliverableError,
+)
 from actors.sinks.http_pool import HttpPool, Response, UnansweredError
 from actors.sinks.urls import REFUSED_NETWORKS, Network, is_refused, without_url
-from cluster.config.sinks import REFUSING_STATUSES, UNCLEAR_STATUSES
+from cluster.config.sinks import REFUSING_STATUSES, UNAVAILABLE_STATUSES, UNCLEAR_STATUSES
 
 TIMEOUT_S = 15.0
 NEXT_ADDRESS_S = 0.25
@@ -32,7 +39,6 @@ CONFLICT = 409
 """Either the receiver has the notification already, or an earlier attempt is still running and may yet fail."""
 SEE_OTHER = (302, 303)
 """The redirects that can follow a processed request, and that gates such as login pages send too."""
-UNAVAILABLE = (502, 503, 504)
 
 _LOGIN_WORDS = re.compile(r"log[-_]?[io]n|sign[-_]?in|(?<![a-z])(?:o?auth|sso|saml)")
 _RESULT_WORDS = re.compile(r"(?<![a-z])(?:result|thank|success|done|echo)")
@@ -107,7 +113,8 @@ class WebhookSender:
             SuspectError: The status is 409, or a server that answers other requests has closed the connection.
             UnclearError: The status is 403 or 500, and the response requests no delay.
             DestinationGoneError: The status is 410.
-            DeliveryError: The status is any other, or there is no response in time.
+            StalledError: The status is 502 to 504 and requests no delay, or a sent request gets no response in time.
+            DeliveryError: The status is any other, or the connection has failed.
             ValueError: A header is invalid.
         """
         response = Response()
@@ -122,8 +129,10 @@ class WebhookSender:
         except OSError as error:
             if not response.status:  # otherwise only the body is incomplete, and the status decides
                 cause = f"no response within {self._timeout_s:g} s" if isinstance(error, TimeoutError) else error
+                if isinstance(error, TimeoutError) and response.is_requested:
+                    raise StalledError(f"{url.host}:{url.port}: {cause}") from error
                 # A server that answers a probe is running, so the request itself may have caused the failure.
-                is_suspect = isinstance(error, UnansweredError) and await self._probe(url) not in (0, *UNAVAILABLE)
+                is_suspect = isinstance(error, UnansweredError) and await self._probe(url)
                 raise (SuspectError if is_suspect else DeliveryError)(f"{url.host}:{url.port}: {cause}") from error
         status, text = response.status, response.body
         if 200 <= status < 300 or status in self._accepted_statuses:
@@ -135,7 +144,7 @@ class WebhookSender:
                 return status
             # A gate in front of the receiver redirects every request. Otherwise the receiver may have processed
             # this one, so that a retry would duplicate it, or may not have, so that acknowledging would lose it.
-            if (probed := await self._probe(url)) not in (0, *UNAVAILABLE) and not 300 <= probed < 400:
+            if (probed := await self._probe(url)) and not 300 <= probed < 400:
                 raise UndeliverableError(
                     f"{url.host}:{url.port} responded with status {status} and an unknown page; "
                     f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
@@ -152,12 +161,14 @@ class WebhookSender:
         delay_s = retry_after_s(response.retry_after, time.time())
         if status in UNCLEAR_STATUSES and not delay_s:
             raise UnclearError(reason)
+        if status in UNAVAILABLE_STATUSES and not delay_s:
+            raise StalledError(reason)
         # As an outage, a duplicate that always gets 409 would hold up the later notifications until `give_up_s`.
         kind = SuspectError if status == CONFLICT else DeliveryError
         raise kind(reason, delay_s)
 
     async def _probe(self, url: URL) -> int:
-        """Return the status of a request without content, or 0.
+        """Return the status of a request without content, or 0 if the server is unavailable.
 
         Connecting would prove nothing, because a port forwarder accepts connections while its server is down.
         """
@@ -165,7 +176,7 @@ class WebhookSender:
         with contextlib.suppress(OSError):
             async with asyncio.timeout(min(self._timeout_s, TIMEOUT_S)):
                 await self._pool.request("OPTIONS", url, {"Connection": "close"}, b"", response)
-        return response.status
+        return 0 if response.status in UNAVAILABLE_STATUSES else response.status
 
     async def close(self) -> None:
         self._pool.close()

@@ -22,6 +22,8 @@ REFUSING_STATUSES = (400, 413, 422)
 """The HTTP statuses that blame the request's content, so that a retry would fail too."""
 UNCLEAR_STATUSES = (403, 500)
 """The HTTP statuses of an outage that a firewall or a failing handler also sends for one request's content."""
+UNAVAILABLE_STATUSES = (502, 503, 504)
+"""The HTTP statuses with which a proxy reports that its server is down, or has crashed or hung on one request."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 _LABEL = re.compile(r"(?!(alertname|severity|key|kind)\Z)[A-Za-z_][A-Za-z0-9_]*")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.failure_policy import BREAKS_MAX, DOUBT_S, REFUSALS_MAX, UNCLEAR_MAX, Evidence, FailurePolicy
+from cluster.failure_policy import BREAKS_MAX, DOUBT_S, REFUSALS_MAX, STALLED_S, UNCLEAR_MAX, Evidence, FailurePolicy
 
 
 def deliver(count, respond):
@@ -64,6 +64,16 @@ def test_items_in_doubt_are_probed_again_but_not_given_up():
         (False, 2),
         (False, 1),
     ]
+
+
+def test_one_arrival_during_an_outage_costs_at_most_the_head():
+    policy = FailurePolicy(1, (1, 300), lambda: 1.0, evidence=(evidence := Evidence()))
+    for now_s in (0, STALLED_S - 1, STALLED_S):
+        assert not policy.is_in_doubt
+        policy.failed("stalled", 1, now_s)
+    policy.probe_failed(STALLED_S)
+    evidence.record_arrival()
+    assert [n for n in range(1, 1000) if policy.failed("stalled", 1, STALLED_S + n).is_dead_letter] == [UNCLEAR_MAX]
 
 
 def test_each_item_has_its_own_time_before_the_policy_gives_up():

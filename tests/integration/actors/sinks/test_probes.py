@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 
 import pytest
 
 from cluster.failure_policy import REFUSALS_MAX
+from tests.integration.actors.sinks.test_alarms import broker_for, mute, report, sent
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
 from tests.support.sinks import Receiver, numbered, publish, running
@@ -65,3 +67,70 @@ async def test_a_run_of_bad_notifications_beyond_the_window_ends_too(tmp_path, m
         await publish(broker, numbered(31))
         await until(lambda: sink.progress.delivered)
         assert (receiver.numbers, sink.progress.dead_letters) == ([30], 30)
+
+
+@pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")
+@pytest.mark.parametrize("kind", ["504", "timeout", "apprise"])
+@conversation
+async def test_a_notification_that_looks_like_an_outage_is_passed(tmp_path, monkeypatch, kind):
+    monkeypatch.setattr("cluster.failure_policy.STALLED_S", 0)
+    monkeypatch.setattr("cluster.failure_policy.UNCLEAR_MAX", 2)
+
+    async def respond(request):
+        if b"poison" not in request.body:
+            return 200
+        if kind == "apprise":
+            request.transport.abort()
+        return await asyncio.Future() if kind == "timeout" else 504
+
+    async with Receiver(respond) as receiver:
+        settings = {"webhook": {"url": receiver.url, "timeout_s": 1}}
+        if kind == "apprise":
+            settings = {"apprise": {"url": receiver.url.replace("http", "json")}}
+        sinks = {"a": {"filter": "exists n", **settings}}
+        async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a") as sink:
+            await publish(broker, [{"n": "poison"}, {"n": 1}])
+            await until(lambda: sink.progress.delivered)
+            assert (sink.progress.delivered, sink.progress.dead_letters) == (1, 1)
+
+
+def has_tried(receiver, name, value):
+    return any(one.attributes.get(name) == value for one in receiver.requests)
+
+
+@conversation
+async def test_an_end_never_overtakes_its_start(tmp_path):
+    def respond(_):  # recovers at the first probe
+        return 200 if has_tried(receiver, "what", "left") or has_tried(receiver, "key", "b") else 500
+
+    async with Receiver(respond) as receiver, broker_for(tmp_path, receiver) as broker, running(broker, "a") as sink:
+        for temp, truck in (9, "a"), (1, "a"), (9, "b"):
+            await report(broker, temp, truck)
+        await until(lambda: sink.progress.delivered == 3)
+        assert [what for key, what in sent(receiver) if key == "a"] == ["entered", "left"]
+
+
+@conversation
+async def test_no_old_end_follows_the_start_that_has_overtaken_it(tmp_path):
+    receiver = Receiver(lambda one: 500 if one.attributes["temp"] == 99 else 200)
+    async with receiver, broker_for(tmp_path, receiver) as broker, running(broker, "a") as sink:
+        for temp in 99, 1, 9:
+            await report(broker, temp, "a")
+        await until(lambda: sink.progress.delivered + sink.progress.dead_letters == 3)
+        assert sent(receiver) == [("a", "entered")]
+
+
+@conversation
+async def test_a_muted_start_does_not_overtake_a_failing_end(tmp_path):
+    async with Receiver() as receiver, broker_for(tmp_path, receiver) as broker, running(broker, "a") as sink:
+        await report(broker, 9, "a", "b")
+        await until(lambda: sink.progress.delivered == 2)
+        receiver.respond = lambda _: 500
+        await mute(broker)
+        for temp, truck in (1, "a"), (9, "a"), (2, "b"):
+            await report(broker, temp, truck)
+        await until(lambda: has_tried(receiver, "temp", 2))
+        receiver.respond = lambda _: 200
+        await until(lambda: sink.progress.delivered + sink.progress.skipped == 5)
+        assert ("a", "left") in sent(receiver)
+        assert sink.report()["held"] == 1

@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UndeliverableError
+from actors.sinks.consumer import DeliveryError, DestinationGoneError, StalledError, SuspectError, UndeliverableError
 from actors.sinks.sender import WebhookSender, retry_after_s
 from actors.sinks.urls import AllowedUrls, http_url, is_refused
 from cluster.errors import ConfigError
@@ -42,7 +42,8 @@ def post(respond, url=None, **options):
 @pytest.mark.parametrize(
     ("status", "kind"),
     [(204, int), (409, SuspectError), (400, UndeliverableError), (413, UndeliverableError), (410, DestinationGoneError)]
-    + [(status, DeliveryError) for status in (401, 404, 429, 503)],
+    + [(status, DeliveryError) for status in (401, 404, 429)]
+    + [(status, StalledError) for status in (502, 503, 504)],
 )
 def test_the_status_decides_what_follows(status, kind):
     outcome, _ = post(lambda _: status)
@@ -136,7 +137,7 @@ def test_an_endless_response_is_cut_off(chunk, timeout_s):
             await asyncio.sleep(0.01)
 
     error, _ = post(lambda _: web.Response(status=503, body=body()), timeout_s=timeout_s)
-    assert type(error) is DeliveryError
+    assert type(error) is StalledError
     assert len(str(error)) < 300
 
 
