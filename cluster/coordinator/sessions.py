@@ -43,6 +43,7 @@ class SessionRegistry:
         self._homes: dict[str, list[int]] = {}  # client id -> slots, with the current home last
         self._listed: set[int] = set()  # slots that have listed their durable sessions
         self._awaited: dict[str, dict[int, AwaitClient]] = {}  # client id -> slot that holds its will -> request
+        self._by_will: dict[bytes, str] = {}  # will digest -> awaited client id, or "" if several have had that will
 
     def __len__(self) -> int:
         return len(self._open)
@@ -149,21 +150,29 @@ class SessionRegistry:
                     if slot_of(older) != slot_of(client)
                 ]
                 sessions[client] = instance
-                for slot, request in list(self._awaited.get(client_id, {}).items()):
-                    notices += self.await_client(slot, request)
+                former = client_id if client_id in self._awaited else self._by_will.get(message.will_digest, "")
+                for slot, request in list(self._awaited.get(former, {}).items()):
+                    notices += self.await_client(slot, request, has_returned=former != client_id)
                 return notices
             case SessionClosed(client_id, client):
                 self._closed(client_id, client)
         return []
 
-    def await_client(self, slot: int, request: AwaitClient) -> list[Instruction]:
+    def await_client(self, slot: int, request: AwaitClient, *, has_returned: bool = False) -> list[Instruction]:
         """Return the reply if the client has logged in again, and otherwise keep the request until it does."""
-        has_returned = any(one != request.instance for one in self._open.get(request.client_id, {}).values())
-        waiting = self._awaited.pop(request.client_id, {}) | {slot: request}
-        if has_returned or request.is_over:
-            del waiting[slot]
+        has_returned |= any(one != request.instance for one in self._open.get(request.client_id, {}).values())
+        client_id, digest = request.client_id, request.will_digest
+        waiting = self._awaited.pop(client_id, {})
+        if (earlier := waiting.pop(slot, None)) and self._by_will.get(earlier.will_digest) == client_id:
+            del self._by_will[earlier.will_digest]
+        if not (has_returned or request.is_over):
+            waiting[slot] = request
+            if digest and self._by_will.setdefault(digest, client_id) != client_id:
+                self._by_will[digest] = ""
         if waiting:
-            self._awaited[request.client_id] = waiting
+            self._awaited[client_id] = waiting
+        elif not self._awaited:
+            self._by_will.clear()
         return [Send(Peer(CONNECTION_POINT, slot), request)] if has_returned else []
 
     def _closed(self, client_id: str, client: int) -> None:

@@ -16,6 +16,7 @@ class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
     instance: int
     continues: bool = False
     """Whether an MQTT connection has moved here. It then yields to a newer login, instead of closing it."""
+    will_digest: bytes = b""
 
 
 class SessionClosed(Message, frozen=True, array_like=True, tag=26, gc=False):
@@ -104,6 +105,8 @@ class AwaitClient(Message, frozen=True, array_like=True, tag=99, gc=False):
     instance: int
     is_over: bool = False
     """Whether this withdraws the request."""
+    will_digest: bytes = b""
+    """Identifies a device that returns under another client id, by its user and its will."""
 
 
 SessionMessage = (

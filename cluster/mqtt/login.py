@@ -290,6 +290,9 @@ class MqttLogin:
             self._link.write(ConnackPacket(False, _IN_CONNACK.get(reason, reason), self._link.explained(frame.reason)))
         self._link.is_over = True
 
+    def will_digest(self, user: str) -> bytes:
+        return self._publishing.will_digest(user)
+
     def will_frames(self) -> list[ClientFrame]:
         """Return the frames that publish the client's will; none if the client disconnected cleanly."""
         return [] if self._instance is None else self._publishing.take_will(self._instance)

@@ -75,6 +75,11 @@ _REFUSED = Reason.NOT_AUTHORIZED, ""
 """The reply to a client that publishes to a reserved topic."""
 
 
+def digest_of_will(user: str, publication: bytes) -> bytes:
+    """Return the `AwaitClient.will_digest` of a will. The user is "" in a broker without users."""
+    return sha256(user.encode() + b"\0" + publication).digest()[:16]
+
+
 def retained_key(topic: str) -> str:
     """Return the key under which a retained message replaces the previous one: its topic, or a hash of a long topic."""
     encoded = topic.encode()
@@ -459,6 +464,9 @@ class MqttPublishing:
                 authorise(data)
             except NotPermittedError as error:
                 self._log("will refused", packet.topic, str(error))
+
+    def will_digest(self, user: str) -> bytes:
+        return b"" if self._will is None else digest_of_will(user, self._will[1])
 
     def drop_will(self) -> None:
         """Discard the will after a clean DISCONNECT."""

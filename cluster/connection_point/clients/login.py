@@ -245,7 +245,9 @@ class Login:
             self._users[connection.counted] += 1
         self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
-        opened = SessionOpened(hello.client_id, session.key, hello.instance, connection.is_relocating)
+        mqtt = connection.endpoint.mqtt
+        will = b"" if mqtt is None else mqtt.login.will_digest(connection.permission.user)
+        opened = SessionOpened(hello.client_id, session.key, hello.instance, connection.is_relocating, will)
         self._out.append(Send(COORDINATOR_PEER, opened))
         return session
 

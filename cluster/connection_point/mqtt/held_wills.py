@@ -2,7 +2,8 @@
 
 The will is dropped if the client returns to any connection point within `mqtt.will_hold_s`. A persistent session stores
 the hold with its will (`mqtt_sessions.py`). A clean session's will stays in memory here, as it did while the client was
-connected, and the coordinator reports the client's return.
+connected, and the coordinator reports the client's return. Many such devices have a new client id for each connection,
+so a login of the same user with the same will counts too. Otherwise their "offline" would follow their "online".
 
 Every clean stop counts as part of a restart. A signal does not say which it is, and no subscriber could receive
 a will before the next start anyway. The stop stores the clean sessions' wills as notes (`notes.py`). Their hold begins
@@ -25,7 +26,9 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.messages import COORDINATOR_PEER, Log, Send
 from cluster.messages.sessions import AwaitClient
+from cluster.mqtt.publishing import digest_of_will
 from cluster.users.gate import Gate, LoggedIn
+from cluster.users.names import owner_of
 from cluster.users.permission import Permission
 from cluster.wire.frames import PublishAgain
 from cluster.wire.mqtt_state import DetachedPublication
@@ -83,9 +86,10 @@ class HeldWills:
             login = connection.login or LoggedIn(connection.permission, connection.client_id)
             self._drop(connection.client_id)
             self.held[connection.client_id] = self._clock.now_ms, login, frame.publication
-            self._out.append(Send(COORDINATOR_PEER, AwaitClient(connection.client_id, frame.publication.instance)))
             if self._is_stopping:
                 self._store(connection.client_id)
+            else:
+                self._await(connection.client_id)
 
     def stop(self, connections: Iterable[Connection]) -> None:
         """Store the wills of these connections, and those that are held already, for the next start."""
@@ -129,8 +133,14 @@ class HeldWills:
 
     def report(self) -> None:
         """Repeat the requests to the coordinator, which may have restarted."""
-        for client_id, (_, _, will) in self.held.items():
-            self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance)))
+        for client_id in self.held:
+            self._await(client_id)
+
+    def _await(self, client_id: str) -> None:
+        _, source, will = self.held[client_id]
+        has_user = source.identity is not None if isinstance(source, DueWill) else bool(source.permission.user)
+        digest = digest_of_will(owner_of(client_id) if has_user else "", will.payload)
+        self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, will_digest=digest)))
 
     def returned(self, client_id: str, instance: int) -> None:
         """Drop the will of the connection with this instance."""

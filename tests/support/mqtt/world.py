@@ -7,6 +7,7 @@ import random
 from collections import deque
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.config import Config, Layers, MqttSettings
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, OperatorRequest, Tick
@@ -172,7 +173,7 @@ class MqttWorld:
                 client.lose()
         assembly.crash(peer, lambda count: self.rng.randint(0, count))
 
-    def restart(self, *, is_clean=True):
+    def restart(self, *, is_clean=True, connection_points=2):
         """Stop or kill the whole cluster, and start it again. The bytes on their way to the clients are lost."""
         assembly = self.assembly
         if is_clean:
@@ -186,8 +187,10 @@ class MqttWorld:
                 assembly.sync(peer)
         for client in self.clients:
             client.lose()
+        layers = replace(assembly._config.layers, connection_points=connection_points)
+        assembly._config = replace(assembly._config, layers=layers)
         assembly.restart_coordinator(cold=True)
-        while len(assembly.serving) < 2:
+        while len(assembly.serving) < connection_points:
             self.step()
 
     def scale(self, **sizes):

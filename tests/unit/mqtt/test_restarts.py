@@ -64,6 +64,53 @@ def test_only_the_device_that_stays_away_has_a_will(session, interruption):
 
 
 @each_session
+def test_wills_are_held_when_the_start_has_fewer_connection_points(session):
+    world = started(watcher := KeptClient("watcher", "state/#"))
+    for name in ("back", "away"):
+        device(world, name, session)
+    world.restart(connection_points=1)
+    world.wait(HOLD_S // 2)
+    assert device(world, "back", session, slot=0).came[0].reason == 0
+    world.wait(2 * HOLD_S)
+    assert watcher.got == [("state/away", b"offline")]
+    assert len(world.assembly.connection_points()) == 1
+
+
+@pytest.mark.parametrize("cause", ["restart", "removal"])
+@pytest.mark.parametrize(
+    ("before", "after", "wills"),
+    [([""], [""], 0), (["lamp-1"], ["lamp-2"], 0), (["a", "b"], ["a", "c"], 1)],
+    ids=["assigned", "random", "identical wills"],
+)
+def test_a_device_with_a_new_client_id_is_recognised_by_its_will(cause, before, after, wills):
+    world, will = started(watcher := KeptClient("watcher", "state/#")), Will("state/lamp", b"offline", 2, True)
+    devices = [Scripted(world, name, 1, will=will) for name in before]
+    INTERRUPTIONS[cause](world)
+    world.run_until(lambda: not any(one.socket for one in devices))
+    for name in after:
+        Scripted(world, name, 0, will=will)
+    world.wait(2 * HOLD_S)
+    assert watcher.got == [("state/lamp", b"offline")] * wills
+
+
+@pytest.mark.parametrize(("user", "expected"), [("ana", []), ("bob", WILL)])
+def test_only_the_same_user_can_cancel_a_will(user, expected):
+    def log_in(name):
+        password = token(sub=name, role="lamp").encode()
+        lamp = Scripted(world, "", username=name, password=password, will=Will("lamp/state", b"offline"))
+        assert lamp.came[0].reason == 0
+
+    install(world := started())
+    log_in("ana")
+    world.restart()
+    install(world)
+    log_in(user)
+    watcher = Scripted(world, "watcher", 0, "lamp/#", username="boss", password=b"made")
+    world.wait(2 * HOLD_S)
+    assert watcher.messages() == expected
+
+
+@each_session
 def test_a_will_that_a_move_holds_outlives_the_stop(session):
     world = started(watcher := KeptClient("watcher", "state/#"))
     moved = device(world, "away", session)
