@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from actors.admin_client import open_admin
+from actors.admin_client import admin_of, open_admin
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
 from actors.logs import Info
 from actors.sinks.supervisor import reloaded_sinks, wait_for_receivers
@@ -172,6 +172,7 @@ async def _replace(
             say(f"nothing is replaced, because the cluster already runs on the Ray at {config.ray.address}")
             return False
         await check_start(config)
+        await check_budgets(config, old)
         for line in await asyncio.to_thread(format_report, config):
             say(Info(line))
         join_output(config).close()
@@ -195,6 +196,23 @@ async def _replace(
                 say(f"{error}; trying once more")
     say(Info(f"replaced the running cluster {config.name!r}; you can now stop its former Ray"))
     return True
+
+
+async def check_budgets(config: Config, old: RunFile) -> None:
+    """Raise KittiwakeError if `config` lowers a memory budget so far that stored queues or rule state would be cut."""
+    running = await _reloaded_settings(config, old)
+    for section, key, gauge, space in (
+        ("durable", "total_bytes", "durable_bytes", config.durable.total_bytes),
+        ("folding", "bytes", "fold_bytes", config.folding.exact_bytes),
+    ):
+        former = running.get(section, {}).get(key, 0)
+        if getattr(getattr(config, section), key) < former:
+            members = (await admin_of(old, config=config).status())["members"]
+            if (held := max(row.get("counters", {}).get(gauge, 0) for row in members)) > space:
+                raise KittiwakeError(
+                    f"NOT REPLACED: a connection point holds {held:,} bytes, but the new {section}.{key} has space "
+                    f"for {space:,}, so data would be lost; raise it, for example to the running cluster's {former}"
+                )
 
 
 @contextlib.asynccontextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -212,3 +213,26 @@ async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(mach
             await open_admin(config).sinks({"revision": "reloaded", "sinks": {"chat": row}})
             await detached.start_or_attach(config, fresh=False, say=said.append)
             assert any("sinks have not started" in line for line in said) == (state == "starting")
+
+
+@pytest.mark.parametrize(
+    ("setting", "gauge"), [("durable.total_bytes", "durable_bytes"), ("folding.bytes", "fold_bytes")]
+)
+def test_replace_refuses_to_lower_a_budget_below_what_is_held(machines, tmp_path, setting, gauge):
+    config, (section, key) = machines[0].config, setting.split(".")
+    lowered = replace(config, **{section: replace(getattr(config, section), **{key: 256 << 20})})
+
+    async def run():
+        async with coordinator(config, tmp_path / "cluster") as cluster:
+            with open_store(config) as store:
+                old = read_record(store)
+            await detached.check_budgets(lowered, old)
+            status = await open_admin(config).status()
+            status["members"][0]["counters"] = {gauge: 2 << 30}
+            with mock.patch("cluster.admin.Admin.status", return_value=status):
+                await detached.check_budgets(config, old)  # a full budget does not prevent an upgrade
+                with pytest.raises(KittiwakeError, match=f"NOT REPLACED.*{setting}"):
+                    await detached.check_budgets(lowered, old)
+            assert "everything" not in cluster.ended
+
+    asyncio.run(run())
