@@ -212,7 +212,8 @@ def access_warnings(config: Config) -> list[str]:
     ]
     if here and in_container():
         step = "see kittiwake tls new HOST" if config.client_port.tls is None else "set client_port.host"
-        lines.append(f"{host} is unreachable from outside this container; to open it, {step}")
+        limit = f"{host} is unreachable from outside this container, unless it uses the host's network"
+        lines.append(f"{limit}; to open the ports, {step}")
     return lines
 
 

@@ -113,7 +113,7 @@ def test_it_says_who_gets_in(launched: Launched, tmp_path: Path, monkeypatch: py
         in kittiwake("up", "--config", str(path)).stderr
     )
     monkeypatch.setattr(module, "in_container", lambda: True)
-    inside = "127.0.0.1 is unreachable from outside this container; to open it, see kittiwake tls new HOST"
+    inside = "outside this container, unless it uses the host's network; to open the ports, see kittiwake tls new HOST"
     assert inside not in kittiwake("up", "--config", str(path)).stderr
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "users.yaml").write_text("")
