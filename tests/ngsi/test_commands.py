@@ -1,45 +1,41 @@
-"""Sends commands to an IoT Agent's devices through `kittiwake ngsi`, which is killed and restarted halfway.
-
-    python -m tests.ngsi.clients.commands NODE_MODULES
-
-NODE_MODULES contains `iotagent-node-lib`.
-"""
+"""Sends commands to an IoT Agent's devices through `kittiwake ngsi`, which is killed and restarted halfway."""
 
 import asyncio
 import contextlib
 import json
 import os
 import signal
-import sys
-import tempfile
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from tests.ngsi.support import processes
 from tests.support.brokers.listeners import free_ports
+from tests.support.outside import NODE, PREFIX
 
+MODULES = PREFIX / "node_modules"
 DEVICES = [f"lamp{number}" for number in range(24)]
 LEVELS = list(range(10))
 SCOPE = {"Fiware-Service": "city", "Fiware-ServicePath": "/lights"}
 
 
 @contextlib.asynccontextmanager
-async def running_agent(modules, broker_url):
+async def running_agent(broker_url):
     """Provide the agent's process and URL."""
     (port,) = free_ports(1)
     url = f"http://127.0.0.1:{port}"
     settings = {
-        "NODE_PATH": modules,
+        "NODE_PATH": str(MODULES),
         "IOTA_CMD_MODE": "notification",
         "IOTA_CB_URL": broker_url,
         "IOTA_CB_NGSI_VERSION": "v2",
         "IOTA_NORTH_PORT": str(port),
         "IOTA_PROVIDER_URL": url,
     }
-    script = Path(__file__).with_name("commanded_agent.js")
+    script = Path(__file__).parent / "clients" / "commanded_agent.js"
     agent = await asyncio.create_subprocess_exec(
-        "node", script, stdout=asyncio.subprocess.PIPE, env=os.environ | settings
+        NODE, script, stdout=asyncio.subprocess.PIPE, env=os.environ | settings
     )
     try:
         while (line := await agent.stdout.readline()) != b"ready\n":
@@ -51,11 +47,11 @@ async def running_agent(modules, broker_url):
         await agent.communicate()
 
 
-async def check(directory, modules):
+async def check(directory):
     async with (
         asyncio.timeout(180),
         processes(directory) as (_, server, api),
-        running_agent(modules, api.url) as (agent, agent_url),
+        running_agent(api.url) as (agent, agent_url),
         aiohttp.ClientSession(headers=SCOPE, connector=aiohttp.TCPConnector(force_close=True)) as http,
     ):
 
@@ -110,10 +106,9 @@ async def check(directory, modules):
         for device in DEVICES:
             await call("DELETE", f"{agent_url}/iot/devices/{device}")
         assert await call("GET", f"{api.url}/v2/subscriptions") == []
-        total = len(DEVICES) * len(LEVELS)
-        print(f"{len(DEVICES)} devices, {total} commands in order, {sum(map(len, levels.values())) - total} repeated")
 
 
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
-        asyncio.run(check(Path(folder), sys.argv[1]))
+@pytest.mark.slow
+@pytest.mark.skipif(not (MODULES / "iotagent-node-lib").exists(), reason="iotagent-node-lib: run .ci/node-clients")
+def test_commands_reach_each_device_in_order(tmp_path):
+    asyncio.run(check(tmp_path))
