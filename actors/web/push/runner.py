@@ -110,6 +110,8 @@ class PushRunner:
         source = AlarmSource(
             config, Sink(filter="condition is string"), lambda: internal_client(config, f"push-{secrets.token_hex(4)}")
         )
+        # A held start lacks the hidden attribute that grants access by key, so a release must read the retained one.
+        source.expect_missing_ends()
         try:
             async with asyncio.TaskGroup() as tasks:
                 outbox = PushOutbox(records, Audience(config.web, self._about, gate), sender, self._progress, tasks)
@@ -125,8 +127,6 @@ class PushRunner:
                 self.outbox = outbox
                 while True:
                     consumer.refresh()
-                    if self._reading.last_loss:
-                        source.expect_missing_ends()
                     self._held = len(muting.held)
                     with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
                         await (await source.admin())._report_push(self.report())
