@@ -6,7 +6,7 @@ import json
 import pytest
 
 from cluster.mqtt.packets import PublishPacket, TopicRequest, Will
-from tests.ngsi.support import Command
+from tests.live.support import Machine
 from tests.support.brokers.listeners import free_ports
 from tests.support.mqtt.device import Device
 
@@ -14,20 +14,20 @@ pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 
 def test_only_the_devices_that_stay_away_have_a_will(store_url, tmp_path):
-    (port,), path = free_ports(1), tmp_path / "cluster.yaml"
+    (port,), machine = free_ports(1), Machine(tmp_path / "machine", {})
     settings = {"data_directory": "data", "store": {"url": store_url}, "client_port": {"port": 0}}
     settings |= {"metrics": {"enabled": False}, "web": {"enabled": False}}
 
     async def serve(connection_points, hold_s, scenario):
         sections = {"layers": {"connection_points": connection_points}, "mqtt": {"port": port, "will_hold_s": hold_s}}
-        path.write_text(json.dumps(settings | sections))
-        up = Command("up", "--config", str(path))
+        machine.config.write_text(json.dumps(settings | sections))
+        up = machine.start("up")
         try:
-            await up.start()
+            assert up.stdout.readline(), "the cluster has not started"
             await scenario()
         finally:
-            up.process.terminate()
-            await up.process.communicate()
+            up.terminate()
+            print(*up.communicate())
             await Device.close_all()
 
     async def connect_all():
