@@ -7,8 +7,8 @@ A reading's time is the first usable one of:
 3. the time at which this cluster accepted it.
 
 A negative `time_offset` is added to the last two. A rule without `at` skips the first, because its timers must not
-depend on a device's clock. The output's column `time_published` does not count, because subscribers do not get it, and
-it depends on how the publisher batches. `spark/jobs/readings.py` has the same definition for Spark.
+depend on a device's clock. The output's column `time_published` counts only on request, because subscribers do not get
+it, and it depends on how the publisher batches. `spark/jobs/readings.py` has the same definition for Spark.
 """
 
 from __future__ import annotations

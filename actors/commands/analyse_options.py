@@ -121,6 +121,8 @@ reading_options = options(
         metavar="NAME",
         help="The attribute with a reading's time: seconds or milliseconds since 1970, or as 2026-03-01T12:00:00Z.",
     ),
+    click.option("--time-published", is_flag=True, help="Date a reading without a time by its publisher's clock."),
+    click.option("--zone-names", is_flag=True, help="Accept a time that ends with a zone's name, such as CET."),
     click.option(
         "--ahead",
         "ahead_s",
@@ -183,7 +185,7 @@ def columns_of(given: dict[str, Any]) -> ReadingColumns:
     """Remove the attribute-name and time options from `given` and return them as ReadingColumns."""
     from cluster.spark.jobs.readings import ReadingColumns
 
-    names = ("timezone", "stamps", "station", "quantity", "time", "ahead_s")
+    names = ("timezone", "stamps", "station", "quantity", "time", "ahead_s", "time_published", "zone_names")
     return ReadingColumns(**{name: given.pop(name) for name in names if name in given})
 
 

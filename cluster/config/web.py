@@ -13,7 +13,10 @@ _Word = Annotated[str, Meta(min_length=1, max_length=40)]
 
 
 class WebReadings(Settings, frozen=True):
-    """The attribute names that the map reads from a publication, and the time zone in which it shows times."""
+    """The attribute names that the map reads from a publication, and the time zone in which it shows times.
+
+    time_published: true makes the history date a reading without a timestamp by the clock of the SDK that published it.
+    """
 
     station: str = "station"
     quantity: str = "quantity"
@@ -21,6 +24,7 @@ class WebReadings(Settings, frozen=True):
     latitude: str = "lat"
     longitude: str = "lon"
     timezone: str = "UTC"
+    time_published: bool = False
 
 
 class WebHistory(Settings, frozen=True):

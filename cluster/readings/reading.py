@@ -37,6 +37,10 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a timestamp marks the end or the start of the measured interval."""
     ahead_s: int = AHEAD_S
     """How far a reading's timestamp may be ahead of the time at which the cluster accepted it."""
+    time_published: bool = False
+    """Whether a stored reading without a timestamp is dated by the output's column `time_published`."""
+    zone_names: bool = False
+    """Whether Spark accepts a timestamp that ends with a zone's name, such as `CET` or `Europe/Madrid`."""
 
     @property
     def not_measured(self) -> tuple[str, ...]:

@@ -55,6 +55,15 @@ TIMES: list[tuple[Any, float]] = [
 ]
 
 
+def test_zone_names_and_the_publishers_clock_count_only_on_request(spark: SparkSession, tmp_path: Path) -> None:
+    times = ["2026-03-01 13:00:00 CET", "2026-03-01T13:00:00 Europe/Madrid", "12:00", None]
+    log = plain(write(tmp_path, [{"no2": 1.0, "time": time} for time in times])).read(spark, series.COLUMNS)
+    log = log.withColumn("time_published", F.timestamp_seconds(F.lit(NOON + 7)))
+    for is_on, right in ((False, [ACCEPTED_S] * 4), (True, [NOON, NOON, NOON + 7, NOON + 7])):
+        found = readings(log, ReadingColumns(zone_names=is_on, time_published=is_on))
+        assert [one for _, one in sorted(found.select("offset", F.unix_seconds("time")).collect())] == right
+
+
 def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = plain(write(tmp_path, [{"no2": 1.0, "time": time} for time, _ in TIMES])).read(spark)
     columns = ReadingColumns()

@@ -85,6 +85,18 @@ def test_attributes_are_read_exactly_from_any_part_of_a_table():
     assert json.dumps(list(attributes_in(table[33:650])), sort_keys=True) == json.dumps(given[33:650], sort_keys=True)
 
 
+async def test_the_publishers_clock_dates_a_reading_without_a_time_only_on_request(tmp_path, history):
+    untimed = {"station": "buffered", "no2": 2}
+    write(tmp_path, [reading(5, 1), untimed], published_us=START * 10**6)
+    write(tmp_path, [untimed | {"station": "no clock"}])
+    web = msgspec.convert({"readings": {"time_published": True}}, type(history.config.web))
+    with contextlib.closing(History(msgspec.structs.replace(history.config, web=web), ["no2"])) as asked:
+        for one, buffered_s in ((history, ACCEPTED_US / 1e6), (asked, START)):
+            await one.catch_up()
+            times = {found.station: found.time_s for found in await one.latest("no2")}
+            assert times == {"Retiro": START + 5, "buffered": buffered_s, "no clock": ACCEPTED_US / 1e6}
+
+
 async def test_a_reading_that_is_months_late_does_not_replace_its_hour(tmp_path, history):
     write(tmp_path, [reading(10, 10), reading(20, 30), reading(50 * DAY, 1)])
     assert await values(history, 60) == [20, 1]

@@ -34,6 +34,7 @@ from actors.web.users import KnownUsers, Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
+from cluster.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
 from cluster.readings.reading import Reading, ReadingColumns
 from cluster.users.permission import Permission
@@ -64,7 +65,7 @@ VALUE_MAX: Final = 1e300
 EARLIEST_S: Final = -5_364_662_400
 """Readings before the year 1800 are skipped."""
 
-_COLUMNS: Final = ["publisher", "time_accepted", *ATTRIBUTE_COLUMNS]
+_COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
 DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
 """A lock for each index file, because users with the same permission share a file."""
@@ -178,6 +179,7 @@ class History:
     def _path(self, permission: Permission) -> Path:
         names = self._columns
         terms = [permission.receives, names.station, names.quantity, names.time, names.latitude, names.longitude]
+        terms += ["time_published"] if names.time_published else []
         return self.config.directory / FOLDER / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
 
     # Filling -----------------------------------------------------------------------------------------------------
@@ -268,15 +270,17 @@ class History:
 
         Readings that visitors may not see are skipped.
         """
-        accepted = microseconds_in(table, "time_accepted")
-        rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), accepted, strict=True)
-        async for attributes, publisher, accepted_us in in_turns(rows):
+        times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
+        rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
+        async for attributes, publisher, accepted_us, published_us in in_turns(rows):
             if self.quantities.isdisjoint(attributes):
                 continue
             if publisher.startswith(PUBLISHER_PREFIX):
                 continue  # a condition's result, which repeats or aggregates other readings
             if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
                 continue
+            if self._columns.time_published:  # it counts like a gateway's stamp, so an unset clock is ignored
+                attributes.setdefault(EDGE_TIME, published_us / 1e6)
             for station, quantity, one in self.extractor.measurements(attributes, accepted_us / 1e6):
                 if len(station) > STATION_CHARACTERS or abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
                     continue

@@ -22,7 +22,7 @@ from cluster.spark.attributes import any_of, number, text
 from cluster.spark.filters import is_result
 from cluster.wire.origin import ORIGIN_CLUSTER
 
-COLUMNS = ("slot", "offset", "time_accepted", "numbers", "integers", "strings")
+COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
 
 YEAR_9999_US = 253_402_300_799_000_000
 
@@ -75,6 +75,9 @@ def own_time(columns: ReadingColumns) -> Column:
     for pattern, replacement in REWRITES:
         dated = F.regexp_replace(dated, pattern, replacement)
     parsed = F.unix_micros(F.try_to_timestamp(dated))
+    if columns.zone_names:  # without a date, Spark would assume today
+        named = F.regexp_extract(F.col("strings")[columns.time], r"^\s*(\d{4}-.+:.+)", 1)
+        parsed = F.coalesce(parsed, F.unix_micros(F.try_to_timestamp(named)))
     integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
     micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, counted)), F.when(counted.isNull(), parsed))
     usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
@@ -106,13 +109,16 @@ def event_time(columns: ReadingColumns, own: Column | None = None, *, has_stamps
     """
     own, offset_s = own_time(columns) if own is None else own, number(TIME_OFFSET)
     offset_us = F.when((offset_s > -OFFSET_MAX_S) & (offset_s < 0), F.round(offset_s * 1e6).cast("bigint")).otherwise(0)
-    accepted = F.timestamp_micros(_first_accepted_us() + offset_us) if has_stamps else F.col("time_accepted")
+    accepted = F.timestamp_micros(_first_accepted_us(columns) + offset_us) if has_stamps else F.col("time_accepted")
     return F.coalesce(F.when(~_is_ahead(own, columns), own), accepted)
 
 
-def _first_accepted_us() -> Column:
+def _first_accepted_us(columns: ReadingColumns) -> Column:
     """Return when the first broker accepted a publication, in Unix microseconds. `least` skips nulls."""
-    stamps = number(EDGE_TIME), F.when(_has(ORIGIN_CLUSTER), number(ORIGIN_TIME))
+    edge_s = number(EDGE_TIME)
+    if columns.time_published:
+        edge_s = F.coalesce(edge_s, F.unix_micros("time_published") / 1e6)
+    stamps = edge_s, F.when(_has(ORIGIN_CLUSTER), number(ORIGIN_TIME))
     usable = (F.when(one.between(EARLIEST, YEAR_9999_US / 1e6), F.round(one * 1e6).cast("bigint")) for one in stamps)
     return F.least(*usable, F.unix_micros("time_accepted"))
 

@@ -65,7 +65,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         if self.format == "kittiwake":
             return frames.read(spark, self.path, columns=columns, more=self.options, native=True)
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
-        return frame if columns is None else frame.select(*columns)
+        return frame if columns is None else _selected(frame, columns)
 
     def replanning(self, job: Callable[[], _Result]) -> _Result:
         """Run a batch job that reads this input, and run it again if compaction deletes a file under it."""
@@ -76,7 +76,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
             return frames.follow(spark, self.path, columns=columns, more=self.options)
         reader = spark.readStream.format(self.format).options(**self.options)
         frame = reader.schema(spark.read.parquet(self.path).schema).load(self.path)
-        return frame if columns is None else frame.select(*columns)
+        return frame if columns is None else _selected(frame, columns)
+
+
+def _selected(frame: DataFrame, columns: Sequence[str]) -> DataFrame:
+    """Select a job's columns. Other programs' files may lack `time_published`, which most runs do not use."""
+    return frame.select(*(one for one in columns if one != "time_published" or one in frame.columns))
 
 
 @dataclass(slots=True)

@@ -19,8 +19,8 @@ def reading(seconds, no2, station="Retiro", **others):
     return {"station": station, "time": START + seconds, "no2": no2, "lat": 40.4, "lon": -3.7, **others}
 
 
-def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city"):
-    rows = [Row(0, 1, publisher, 1, 1, None, accepted_us, accepted_us, one, [], []) for one in readings]
+def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city", published_us=None):
+    rows = [Row(0, 1, publisher, 1, 1, published_us, accepted_us, accepted_us, one, [], []) for one in readings]
     write_rows(LocalDisk(folder / "output"), slot, rows)
 
 
