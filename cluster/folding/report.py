@@ -69,7 +69,6 @@ class ReportRule(Rule):
             )
             for one in query.show
         ]
-        self._merges = query.waits_for_gateways
         self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
         self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)
         self._has_counters = any(function == "increase" for _, function, _ in self._shown)
@@ -90,7 +89,7 @@ class ReportRule(Rule):
             pane = row.panes[period] = self.new_pane()
             if calendar is not None:
                 row.due_us = min(row.due_us, calendar.start_us(period + 1))
-        if self._merges and SUMMARY in attributes and self._merge(row, pane, attributes, at_us):
+        if SUMMARY in attributes and self._merge(row, pane, attributes, at_us):
             return []
         for partial, (_, function, operand) in zip(pane, self._shown, strict=True):
             value = accepted(function, 1 if operand is None else operand(attributes, []))
@@ -108,7 +107,7 @@ class ReportRule(Rule):
         return [] if row.readings % self._length else [self._report(row, period + 1, at_us)]
 
     def _merge(self, row: ReportRow, pane: Pane, attributes: dict[str, Any], at_us: int) -> bool:
-        """Add a gateway's summary to a pane. Return False if it does not fit the rule, and so is a plain reading."""
+        """Add a gateway's summary to a pane. Return False for a reading, or for aggregates of another rule."""
         summary = summary_in(attributes)
         if summary is None or list(map(type, summary.pane)) != list(map(type, pane)):
             return False

@@ -2,6 +2,9 @@
 
 A summary is a publication with those attributes of its newest reading that the report's filter and rule use, so
 permissions, matching and keys apply to it as to that reading. The aggregates are JSON in one more attribute.
+
+A reading may have an attribute of the same name, so only the Publish frame makes a publication a summary. Rules do not
+see frames. For its report, the JSON is therefore *unpacked* into an array, which no client can publish.
 """
 
 from __future__ import annotations
@@ -38,19 +41,24 @@ class Summary(msgspec.Struct, array_like=True):
 
 
 _decode = msgspec.json.Decoder(Summary).decode
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
+
+def unpack(publication: bytes) -> tuple[str, bytes] | None:
+    """Return a summary's report and the publication as that report takes it, or None if it is malformed."""
+    try:
+        attributes = _attributes(publication)
+        summary = attributes[SUMMARY] = _decode(attributes.get(SUMMARY, ""))
+        unpacked = msgspec.msgpack.encode(attributes)  # this fails for integers that the rule could not store
+    except (msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError):
+        return None
+    return (summary.report, unpacked) if all(_is_possible(one, summary.readings) for one in summary.pane) else None
 
 
 def summary_in(attributes: Mapping[str, Any]) -> Summary | None:
-    """Return a publication's summary, or None unless it has a well-formed one."""
-    text = attributes.get(SUMMARY)
-    if type(text) is not str:
-        return None
-    try:
-        summary = _decode(text)
-        msgspec.msgpack.encode(summary)  # JSON has integers that the rule could not store
-    except (msgspec.DecodeError, OverflowError, RecursionError):
-        return None
-    return summary if all(_is_possible(one, summary.readings) for one in summary.pane) else None
+    """Return the summary in an unpacked publication, or None for a reading."""
+    value = attributes.get(SUMMARY)
+    return msgspec.convert(value, Summary) if type(value) is list else None
 
 
 def _is_possible(partial: Tally | Endpoints, readings: int) -> bool:

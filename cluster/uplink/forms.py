@@ -21,7 +21,7 @@ from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from cluster.wire.reserved import RECORD_ATTRIBUTES, SUMMARY
+from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retention_of, take_removal
 
 TOPIC = "topic"
@@ -69,7 +69,6 @@ class Route:
         reading = reading_of(arrival)
         if not reading.attributes.keys().isdisjoint(RECORD_ATTRIBUTES):
             return None  # the NGSI server's state stays in its cluster, even if a filter upstream names it
-        reading.attributes.pop(SUMMARY, None)  # upstream would trust a device's own, because the uplink has `carry`
         return reading if self.select is None else self.select(reading)
 
     def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:

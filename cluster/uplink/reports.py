@@ -23,6 +23,7 @@ from cluster.language.normal import NormalForm
 from cluster.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
 from cluster.wire.frames import PlacedReport
 from cluster.wire.origin import ORIGIN_CLUSTER
+from cluster.wire.reserved import SUMMARY
 
 REPORTS_MAX = 64
 ATTRIBUTES_BYTES = 1024
@@ -30,7 +31,10 @@ ATTRIBUTES_BYTES = 1024
 NUMBER_MAX = 1e290
 """A sum of larger numbers could become infinite, which JSON cannot express."""
 HOLD_MIN_US, HOLD_MAX_US = 300 * SECOND, 8 * 3600 * SECOND
-"""The limits on how long a summary stays open. Between them, that is a third of the report's period."""
+"""The limits on how long a summary stays open. Between them, that is a third of the period, or `late` if less.
+
+A cut that outlasts `late` costs the report the open summaries, so a short `late` must not put hours at risk.
+"""
 AHEAD_US = 60 * SECOND
 
 Slot = tuple[str, Key, int]
@@ -63,10 +67,12 @@ class Report:
         self.id, self.form, self.rule = placed.id, form, ReportRule(query, FoldLimits(), NO_CONTEXT)
         self.needs_order = any(one.aggregate.function in BY_TIME for one in query.show or ())
         third_us = query.every // 3 if isinstance(query.every, int) else HOLD_MAX_US
-        self.hold_us = min(max(third_us, HOLD_MIN_US), HOLD_MAX_US)
+        self.hold_us = min(max(min(third_us, query.late or 0), HOLD_MIN_US), HOLD_MAX_US)
         self._per, self._values, self._permitted = query.per or Per(()), ValueCheck(query, NO_CONTEXT), permitted
         tested = {name for atoms in (*form, *permitted) for atom in atoms for name in names_of(atom)}
         self._names = {*tested, *key_needs(query), *value_needs(query), EDGE_TIME, ORIGIN_TIME, ORIGIN_CLUSTER}
+        if SUMMARY in self._names:
+            raise FilterError(f"it uses the attribute {SUMMARY}, which a summary overwrites")
 
     def contribution(self, attributes: dict[str, Any], now_us: int) -> Contribution | None:
         """Return what a matching reading adds, or None if the cluster must see it, to skip, refuse or date it."""

@@ -32,6 +32,8 @@ from cluster.wire.reserved import SUMMARY
 OPEN_MAX = 10_000
 PAGES = 256
 """The open summaries are saved in this many parts, so that one reading does not rewrite them all."""
+DUE_STEP_US = 10_000_000
+"""Summaries become due together at this interval, because finding the due ones examines all."""
 OBSOLETE = "obsolete_summary"
 
 
@@ -136,7 +138,8 @@ class Summaries:
         report, slot, at_us, values, attributes = contribution
         page = self._change(slot)
         if (one := page.get(slot)) is None:
-            summary, due_us = Summary(report.id, 0, report.rule.new_pane()), min(at_us + report.hold_us, slot[2])
+            summary = Summary(report.id, 0, report.rule.new_pane())
+            due_us = min(at_us - at_us % DUE_STEP_US + report.hold_us, slot[2])
             one = page[slot] = OpenSummary(summary, self._privacy, due_us, at_us, attributes)
             self.count += 1
         if at_us - self._heard_us.get(report.id, 0) > RECENT_US // 2:

@@ -62,6 +62,7 @@ SIMULATORS = {
     "tests.sim.combined --features +sources": 80,
     "tests.sim.combined --features +sdk-session,+move,+crash": 150,
     "tests.sim.edge": 40,
+    "tests.sim.edge --reports": 15,
     "tests.sim.links": 15,
     "tests.sim.machines": 60,
     "tests.sim.replay": 100,

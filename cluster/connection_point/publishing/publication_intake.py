@@ -45,6 +45,7 @@ from cluster.connection_point.valid.in_flight import RecentValues
 from cluster.connection_point.valid.replacing import Permits
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import NotPermittedError
+from cluster.folding import summary
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.valid import KeyHolder
@@ -137,10 +138,8 @@ class PublicationIntake:
         if sum(columns.unpack(columns.UINT32, frame.lengths)) != size:
             raise Refusal("malformed", "Publish.lengths and Publish.payload do not fit")
         stored = frame.acknowledge == frames.ACKNOWLEDGE_STORED
-        if not frames.ACKNOWLEDGE_NONE <= frame.acknowledge <= frames.ACKNOWLEDGE_SUMMARIES:
-            raise Refusal("malformed", f"acknowledge level {frame.acknowledge}")
-        if frame.valid_for_ms and frame.acknowledge == frames.ACKNOWLEDGE_SUMMARIES:
-            raise Refusal("malformed", "summaries cannot be retained")
+        if not stored and frame.acknowledge not in (frames.ACKNOWLEDGE_NONE, frames.ACKNOWLEDGE_MATCHED):
+            _check_summaries(session, frame)
         if stored and not self._stores:
             raise Refusal("malformed", "acknowledge level stored: this cluster has no matched output (output.path)")
         if not 0 <= frame.time_us < 1 << 62:
@@ -624,3 +623,15 @@ def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
     """
     if session.instance == instance:
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))
+
+
+def _check_summaries(session: Session, frame: frames.Publish) -> None:
+    """Raise Refusal unless a frame has well-formed summaries from a gateway."""
+    if frame.acknowledge != frames.ACKNOWLEDGE_SUMMARIES:
+        raise Refusal("malformed", f"acknowledge level {frame.acknowledge}")
+    if not session.permission.carries:
+        raise Refusal("malformed", "summaries need a role with `carry: true`")
+    if frame.valid_for_ms:
+        raise Refusal("malformed", "summaries cannot be retained")
+    if not all(map(summary.unpack, columns.cut(frame.payload, columns.unpack(columns.UINT32, frame.lengths)))):
+        raise Refusal("malformed", "a publication at acknowledge level 3 is not a valid summary")

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from cluster.config import config_from, settings_from
+from cluster.connection_point.publishing import publication_intake
 from cluster.errors import ConfigError
-from cluster.folding.summary import summary_in
+from cluster.folding.summary import unpack
 from cluster.folding.windows import Endpoints
 from cluster.messages import CONNECTION_POINT
 from cluster.uplink import reports, summaries
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.uplink.status import status_lines
+from cluster.wire.frames import ACKNOWLEDGE_SUMMARIES, Publish
 from cluster.wire.reserved import SUMMARY
 from tests.sim.edge.clients import Subscriber
 from tests.sim.edge.fleet import Fleet
@@ -70,6 +74,29 @@ def test_a_change_discards_the_unsent_summaries(change, is_numbered):
     assert not gateway.machine.recent
 
 
+def test_a_summary_survives_changes_that_do_not_concern_it():
+    fleet, gateway = started()
+    fleet.ask("conditions", action="define", name="other", text=AIR.replace("no2", "o3"), place="gateways")
+    fleet.run(2)
+    fleet.city.crash(CONNECTION_POINT)
+    assert (sums(fleet), gateway.status.dropped) == ([7], {})
+
+
+def test_a_short_late_limits_how_long_a_summary_is_open():
+    fleet, gateway = started({"air": "exists no2 then show sum(no2) every 1d late 10m"})
+    for minutes, expected in ((9, 1), (11, 0)):
+        fleet.city.skew_us = minutes * 60_000_000
+        gateway.restart()
+        fleet.run(3)
+        assert gateway.status.open_summaries == expected
+
+
+def test_only_a_role_with_carry_may_send_summaries():
+    session = SimpleNamespace(permission=SimpleNamespace(carries=False))
+    with pytest.raises(publication_intake.Refusal, match="carry"):
+        publication_intake._check_summaries(session, Publish(1, ACKNOWLEDGE_SUMMARIES, b"", b""))
+
+
 def test_a_cut_beyond_late_is_reported_with_the_number_of_readings():
     fleet, gateway = started()
     gateway.cut()
@@ -84,9 +111,11 @@ def test_a_subscriber_gets_readings_and_no_summary():
     fleet, gateway = started()
     fleet.clients.append(visitor := Subscriber(fleet.city, "visitor", "true"))
     fleet.run(3)
-    gateway.publish(district=1, no2=8, **{SUMMARY: '["forged",5,[[2,5,500,100,100]]]'})
+    forged = [*gateway.machine.destination.placed.ids, 5, [[2, 5, 500, 100, 100]]]
+    for value in (json.dumps(forged), forged):  # the text is an ordinary attribute, and the array is refused
+        gateway.publish(district=1, no2=8, **{SUMMARY: value})
     assert sums(fleet) == [15]
-    assert [one["no2"] for one in visitor.received] == [8]
+    assert [(one["no2"], one[SUMMARY]) for one in visitor.received] == [(8, json.dumps(forged))]
     assert "wants the readings" in gateway.status.summary_note
 
 
@@ -173,7 +202,7 @@ def test_other_rules_are_refused(rule, reason):
     [1, "", '["a",0,[]]', '["a",1,[[2,2,0,0,0]]]', f'["a",1,[[2,1,{1 << 70},0,0]]]', '["a",1,[[7,0,1,0,null,0]]]'],
 )
 def test_a_malformed_summary_is_none(text):
-    assert summary_in({SUMMARY: text}) is None
+    assert unpack(msgspec.msgpack.encode({SUMMARY: text})) is None
 
 
 @pytest.mark.parametrize("gateways", ["aaabbb", "bbbaaa", "ababab", "abbbba", "baabba"])

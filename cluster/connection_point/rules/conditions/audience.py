@@ -28,7 +28,7 @@ from cluster.conditions.runner import OF_RESULTS, generation_of
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
-from cluster.folding.summary import summary_in
+from cluster.folding.summary import unpack
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm, conjunctions_naming
@@ -57,18 +57,20 @@ class SummaryAudience:
         }
 
     def addressed(self, session: Session, chunk: Chunk) -> Chunk:
-        """Remove the summaries that are not for this session from a batch of notifications."""
-        own, kept = self._report_of(session), []
+        """Unpack this session's summaries in a batch of notifications, and remove all other summaries."""
+        own, pieces = self._report_of(session), []
         for run, sequence, payload in zip(
             columns.unpack(UINT32, chunk.run),
             columns.unpack(columns.UINT64, chunk.sequence),
             columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
             strict=True,
         ):
-            is_summary = (*chunk.runs[run][:2], sequence) in self._summaries
-            summary = summary_in(_attributes(payload)) if is_summary and own else None
-            kept.append(not is_summary or (summary is not None and summary.report == own))
-        return chunk if all(kept) else chunk.select(np.flatnonzero(kept))
+            if (*chunk.runs[run][:2], sequence) not in self._summaries:
+                pieces.append(payload)
+            else:
+                found = unpack(payload) if own else None
+                pieces.append(found[1] if found and found[0] == own else b"")
+        return _with_payloads(chunk, pieces)
 
     def _report_of(self, session: Session) -> str:
         if not session.is_condition or session.durable is None:
@@ -104,6 +106,11 @@ def without_internal(session: Session, chunk: Chunk) -> Chunk:
         return chunk
     runs, pieces = columns.unpack(UINT32, chunk.run), columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths))
     pieces = [_public_part(chunk.runs[run][0], piece) for run, piece in zip(runs, pieces, strict=True)]
+    return _with_payloads(chunk, pieces)
+
+
+def _with_payloads(chunk: Chunk, pieces: list[bytes]) -> Chunk:
+    """Replace the publications of a batch. An empty piece removes its notification."""
     chunk = replace(chunk, lengths=columns.pack(UINT32, map(len, pieces)), payload=b"".join(pieces))
     return chunk if all(pieces) else chunk.select(np.flatnonzero(columns.u32(chunk.lengths)))
 

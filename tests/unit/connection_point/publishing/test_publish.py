@@ -115,6 +115,7 @@ def test_a_reconnected_client_goes_on_where_its_acknowledgements_ended() -> None
         (frames.Publish(1, 2, struct.pack("<I", 1), b"x"), "no matched output"),
         (frames.Publish(1, 4, struct.pack("<I", 1), b"x"), "acknowledge level 4"),
         (frames.Publish(1, 3, struct.pack("<I", 1), b"x", 1000), "summaries cannot be retained"),
+        (frames.Publish(1, 3, struct.pack("<I", 1), b"x"), "not a valid summary"),
         (frames.Publish(1, 1, struct.pack("<I", 1), b"x", 0, -1), "published at -1 us"),
         (frames.Publish(1, -1, struct.pack("<I", 1), b"x"), "acknowledge level -1"),
         (publish(0), "first sequence of 0"),
