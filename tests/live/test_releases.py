@@ -4,6 +4,8 @@ Each release has a folder of frozen scripts, which compare what this checkout do
 """
 
 import asyncio
+import contextlib
+import json
 import os
 import signal
 import subprocess
@@ -14,6 +16,7 @@ import pytest
 
 from bench.common.process import free_ports
 from cluster.client import connect
+from cluster.errors import KittiwakeError
 from tests.support import manual, processes
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
@@ -162,3 +165,56 @@ def test_an_installation_is_upgraded_by_the_manual_and_taken_back(place, tmp_pat
         assert numbers == sorted(set(numbers))
     finally:
         up.kill_everything()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["gateway", "link"])
+def test_a_gateway_or_link_forwards_again_after_its_rollback(kind, tmp_path):
+    """The restored outbox is behind its destination, which must not take new readings for duplicates."""
+    old, new = str(install("ee18fc1b", tmp_path / "old") / "bin/kittiwake"), processes.COMMAND[0]
+    first_port, data = free_ports(2), str(tmp_path / ("site" if kind == "gateway" else "link"))
+    city, site = (f"kittiwake://127.0.0.1:{first_port + n}" for n in (0, 1))
+
+    def edge(name, port):
+        config = {"name": name, "data_directory": str(tmp_path / name), "client_port": {"port": port}}
+        (tmp_path / f"{name}.yaml").write_text(json.dumps(config))
+        return ["edge", f"{name}.yaml"]
+
+    @contextlib.contextmanager
+    def running(*command):
+        with subprocess.Popen(command, cwd=tmp_path) as process:
+            try:
+                yield
+            finally:
+                process.terminate()
+
+    async def connected(url):
+        while True:
+            with contextlib.suppress(KittiwakeError, OSError):
+                return await connect(url)
+            await asyncio.sleep(0.1)
+
+    async def forward(stack):
+        stack.enter_context(running(new, *edge("city", first_port)))
+        forwarder = [*edge("site", first_port + 1), "--upstream", city]
+        if kind == "link":
+            stack.enter_context(running(new, *edge("site", first_port + 1)))
+            await (await connected(site)).close()
+            forwarder = ["link", "--from", site, "--to", city, "--directory", data]
+        async with await connected(city) as subscriber:
+            readings = await subscriber.subscribe("exists n")
+            first = asyncio.ensure_future(anext(readings))
+            for n, release in enumerate((old, new, old, new)):
+                if n == 2:
+                    printed([new, "store", "rollback", "--directory", data, "--yes"])
+                with running(release, *forwarder):
+                    async with await connected(site) as station:
+                        while not first.done():  # the forwarder has no subscription before its first run
+                            await station.publish({"n": -1})
+                            await asyncio.wait([first], timeout=0.2)
+                        await station.publish({"n": n})
+                    while (await anext(readings)).attributes["n"] != n:
+                        pass  # a rollback may repeat readings
+
+    with contextlib.ExitStack() as stack:
+        asyncio.run(asyncio.wait_for(forward(stack), 2 * processes.PATIENCE_S))
