@@ -157,6 +157,7 @@ class DurableSessions:
             session = self._table.sessions[durable.number]
             self._mqtt_sessions.publish_will_if_due(durable)  # after a restart, the client can beat `publish_wills`
             if durable.mqtt is not None:
+                self._mqtt_sessions.count_return(durable.will_hold_s)
                 durable.mqtt.returned(hello.instance)
             if hello.session != durable.name:
                 listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]

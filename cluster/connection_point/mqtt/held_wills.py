@@ -7,7 +7,7 @@ so a login of the same user with the same will counts too. Otherwise their "offl
 
 Every clean stop counts as part of a restart. A signal does not say which it is, and no subscriber could receive
 a will before the next start anyway. The stop stores the clean sessions' wills as notes (`notes.py`). Their hold begins
-when the cluster serves again, and once more after a crash.
+when the cluster serves again, and once more after a crash. It lasts longer while other devices keep returning.
 """
 
 from __future__ import annotations
@@ -118,6 +118,7 @@ class HeldWills:
             if note.is_held:
                 self._drop(about[0])
                 self.held[about[0]] = 0, note, note.will
+                self._sessions.has_restored_holds = True
             else:
                 self._sessions.publish_noted(about, note)
 
@@ -145,6 +146,7 @@ class HeldWills:
     def returned(self, client_id: str, instance: int) -> None:
         """Drop the will of the connection with this instance."""
         if client_id in self.held and self.held[client_id][2].instance == instance:
+            self._sessions.count_return(self._settings.will_hold_s)
             self._drop(client_id)
 
     def publish_due(self) -> None:
@@ -155,7 +157,7 @@ class HeldWills:
         for _ in range(min(len(self.held), AT_ONCE)):
             client_id, (since_ms, source, will) = next(iter(self.held.items()))
             since_ms = since_ms or self._serving_ms
-            if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s:
+            if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s or self._sessions.is_fleet_returning:
                 self._explain_wait(client_id, since_ms)
                 return
             del self.held[client_id]

@@ -36,6 +36,8 @@ TICK_MS = 50
 
 The clock may be one tick behind, and a will must never be published early.
 """
+RETURNING_MAX_MS = 600_000
+"""For how long after a start returning devices can prolong the hold of the other devices' wills."""
 
 Stored = TypeVar("Stored")
 
@@ -70,6 +72,20 @@ class MqttSessions:
         self._finished = finished
         self.is_serving = False
         """Whether the cluster has admitted publishers. Wills wait for that."""
+        self.has_restored_holds = False
+        self._serving_ms = self._returning_until_ms = 0
+
+    @property
+    def is_fleet_returning(self) -> bool:
+        """Whether held wills wait beyond their time, because their devices may be queued behind other logins."""
+        return self._clock.now_ms < min(self._returning_until_ms, self._serving_ms + RETURNING_MAX_MS)
+
+    def count_return(self, hold_s: int) -> None:
+        """Record the login of a device whose will was held for `hold_s`. That prolongs the holds after a start."""
+        now_ms = self._clock.now_ms
+        self._serving_ms = self._serving_ms or now_ms  # the time is unknown before the first tick
+        if self.has_restored_holds and now_ms < max(self._serving_ms + 1000 * hold_s, self._returning_until_ms):
+            self._returning_until_ms = max(self._returning_until_ms, now_ms + 1000 * hold_s // 3)
 
     def restored(self, durable: DurableSession) -> None:
         """Report that a restart has ended a session's MQTT connection."""
@@ -80,10 +96,11 @@ class MqttSessions:
     def serve(self) -> None:
         """Start publishing wills, now that their permissions can be checked and their receivers are ready."""
         if not self.is_serving:
-            self.is_serving = True
+            self.is_serving, self._serving_ms = True, self._clock.now_ms
             for session in self._table.sessions.values():
                 if session.durable is not None and session.durable.will_hold_s:
                     session.durable.detached_ms = None  # a slow start must not use up the hold
+                    self.has_restored_holds = True
             for about, due in list(self._table.due_wills.items()):
                 self._publish(about, due)
 
@@ -193,6 +210,8 @@ class MqttSessions:
         """Publish a session's will if its client has been offline for the will delay."""
         state = durable.mqtt
         if state is None or state.will is None or durable.window or not self.is_serving:
+            return
+        if state.will_hold_s and self.is_fleet_returning:
             return
         away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
         delay_s = max(state.will_delay_s, state.will_hold_s)

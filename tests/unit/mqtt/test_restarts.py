@@ -111,6 +111,19 @@ def test_only_the_same_user_can_cancel_a_will(user, expected):
 
 
 @each_session
+def test_wills_wait_while_the_fleet_keeps_returning(session):
+    world, names = started(watcher := KeptClient("watcher", "state/#")), [f"lamp-{n}" for n in range(2 * HOLD_S)]
+    for name in (*names, "away"):
+        device(world, name, session)
+    world.restart()
+    for name in names:
+        world.wait(1)
+        device(world, name, session)
+    world.wait(HOLD_S)
+    assert watcher.got == [("state/away", b"offline")]
+
+
+@each_session
 def test_a_will_that_a_move_holds_outlives_the_stop(session):
     world = started(watcher := KeptClient("watcher", "state/#"))
     moved = device(world, "away", session)
