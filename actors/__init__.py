@@ -7,6 +7,7 @@ Helpers:
 
     logs.py              the format of every process's log, and summaries of repeated lines
     background.py        lowers the scheduling priority of long computations
+    release.py           keeps processes of different releases out of one cluster
     child_process.py     runs the web, sink and pipeline processes, and restarts them
     pausable.py          read-side backpressure for asyncio protocols
     process_table.py     reads processes and their listening sockets

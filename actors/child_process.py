@@ -16,6 +16,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 import msgspec
 
+from actors.release import check_installed
+from cluster.errors import KittiwakeError
+
 RESTART_S = (0.5, 30.0)
 """Initial and maximum restart delay. The delay doubles while the child keeps crashing soon after it starts."""
 END_S = 3.0
@@ -87,7 +90,7 @@ class ChildProcess:
             try:
                 code = await self._run_once()
                 how = f"signal {-code}" if code < 0 else f"exit code {code}"
-            except OSError as error:
+            except (OSError, KittiwakeError) as error:
                 how = str(error)
                 self._started.set()
             if self._is_replaced:
@@ -100,6 +103,7 @@ class ChildProcess:
             pause_s = min(2 * pause_s, RESTART_S[1])
 
     async def _run_once(self) -> int:
+        check_installed()
         process = self.process = await asyncio.create_subprocess_exec(
             sys.executable, "-P", "-m", *self._command, stdin=asyncio.subprocess.PIPE, pass_fds=self._pass_fds
         )

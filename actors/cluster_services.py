@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +20,7 @@ import msgspec
 from actors.admin_client import admin_of
 from actors.startup.ray_facts import RayFacts, kill_actors, kill_self
 from actors.startup.run_files import RunFile, write_run_file
-from actors.startup.run_record import RUN, delete_record, is_stop_requested
+from actors.startup.run_record import RUN, delete_record, is_stop_requested, wait_for_successor
 from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.stored_users import SOURCE, USERS, decode_users
 from actors.storage.users_file import users_warnings
@@ -41,6 +42,14 @@ SEAL_S = 10.0
 _DURABILITY = ("fsync", "synchronous_commit", "synchronous_standby_names")
 
 log = logging.getLogger("kittiwake")
+ray_facts = RayFacts()
+
+
+def preload(config: Config) -> None:
+    """Do the costly first steps of the tasks in advance, so that clients do not wait for them at a switch. Blocking."""
+    for module in ("sinks.supervisor", *(["web.child"] if config.web.enabled else [])):
+        importlib.import_module(f"actors.{module}")
+    ray_facts.read()  # the first call starts processes
 
 
 class ClusterServices:
@@ -76,7 +85,6 @@ class ClusterServices:
         self._thread = ThreadPoolExecutor(1, "services")
         self._users_digest: bytes | None = b""  # matches neither a document nor its absence
         self._is_recorded = False
-        self._ray = RayFacts()
         self._ray_query: asyncio.Future[dict[str, Any]] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -164,10 +172,16 @@ class ClusterServices:
             delete_record(store, self._run)
 
     def _seal_output(self) -> None:
-        if self._config.output.path is not None:
+        if self._config.output.path is not None and not self._is_output_taken_over():
             from actors.storage.output_writer import seal_output  # needs pyarrow
 
             seal_output(self._config, SEAL_S)
+
+    def _is_output_taken_over(self) -> bool:
+        """Return whether a replacement continues the matched output. Sealing would compete with its exit points."""
+        with open_store(self._config) as store:
+            successor = wait_for_successor(store, self._run)
+        return successor is not None and (successor.settings or {})["output"]["path"] == self._config.output.path
 
     async def _query_store(self) -> None:
         query = "SELECT name, setting FROM pg_settings WHERE name = ANY(%s)", (list(_DURABILITY),)
@@ -178,7 +192,7 @@ class ClusterServices:
 
     async def _query_ray(self) -> None:
         if self._ray_query is None or self._ray_query.done():
-            self._ray_query = asyncio.ensure_future(in_own_thread(self._ray.read))
+            self._ray_query = asyncio.ensure_future(in_own_thread(ray_facts.read))
         try:
             async with asyncio.timeout(FACTS_S):
                 self._environment["ray"] = await asyncio.shield(self._ray_query)

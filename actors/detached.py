@@ -18,6 +18,7 @@ import msgspec
 from actors.admin_client import admin_of, open_admin
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
 from actors.logs import Info
+from actors.release import RELEASE
 from actors.sinks.supervisor import reloaded_sinks, wait_for_receivers
 from actors.startup.obstacles import check_start
 from actors.startup.progress import StepProgress
@@ -40,7 +41,6 @@ from actors.storage.lease import read_lease, run_id
 from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.store_import import check_imported
 from actors.storage.stored_users import check_stored_users
-from actors.supervision.release import RELEASE
 from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
@@ -109,13 +109,11 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
 
 async def _running(store: SharedStore, patience_s: float) -> RunFile | None:
     """Return the record of the cluster if its coordinator is alive. A cluster that is stopping is waited for."""
-    run = read_record(store)
-    if run is None:
-        return None
-    if is_stop_requested(store, run):
-        await _wait_for_stop(store, run)
-        return None
-    return run if await has_coordinator(store, patience_s) else None
+    # After a stop, the record may be that of a replacement.
+    while (run := read_record(store)) is not None and is_stop_requested(store, run):
+        if not await _wait_for_stop(store, run):
+            return None
+    return run if run is not None and await has_coordinator(store, patience_s) else None
 
 
 async def _start(
@@ -177,19 +175,19 @@ async def _replace(
             say(Info(line))
         join_output(config).close()
         replacement = Replacement(config, run_id(bytes.fromhex(old.secret)))
+        await asyncio.to_thread(kill_actors)  # those of a command that was killed
         for is_last in (False, True):
-            await asyncio.to_thread(kill_actors)  # those of an earlier attempt
             try:
                 await start_cluster(ray, config, [], False, policy, None, progress, [SINKS], replacement)
                 break
             except BaseException as error:
-                if not replacement.has_switched:
-                    await asyncio.to_thread(kill_actors)
+                if replacement.is_switching and not isinstance(error, KittiwakeError):
+                    raise  # after Ctrl-C, the new coordinator finishes the switch by itself
+                await asyncio.to_thread(kill_actors)
+                if not is_stop_requested(store, old) and read_lease(store.postgres).run == replacement.predecessor:
                     say("NOT REPLACED: the running cluster has not been changed")
                     raise
-                if not isinstance(error, KittiwakeError):
-                    raise  # after Ctrl-C, the new coordinator finishes the switch by itself
-                if is_last:
+                if is_last or not replacement.is_switching:
                     await _discard_start(store)
                     say("NOT SERVING: the old cluster has stopped; correct the error, and run `kittiwake up`")
                     raise

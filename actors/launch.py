@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from actors.admin_client import admin_of, read_status
+from actors.release import RELEASE
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.local_ray import LOOPBACK, LocalRay, UnsuitableRay
@@ -39,7 +40,6 @@ from actors.storage import output_lock
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import check_stored_users
 from actors.storage.users_file import UsersFile
-from actors.supervision.release import RELEASE
 from actors.supervision.spares import PREFIX
 from actors.supervision.supervisor import STOP_S
 from autoscaler.grid import Grid
@@ -364,7 +364,7 @@ async def start_cluster(
             progress.step("loading the new processes")
             first = await replacement.warm_up(coordinator, planned)
             progress.step("waiting for the old cluster to stop")
-            predecessor, replacement.has_switched = replacement.predecessor, True
+            predecessor, replacement.is_switching = replacement.predecessor, True
         patience_s = config.ray.start_timeout_s
         async with asyncio.timeout(patience_s):
             address = await coordinator.start.remote(fresh, first, awaited, predecessor)

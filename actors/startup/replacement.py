@@ -21,11 +21,11 @@ from typing import Any
 
 import msgspec
 
+from actors.release import RELEASE
 from actors.runtime.probes import probe
 from actors.storage.postgres_coordinator import PostgresCoordinatorStore
 from actors.supervision.node_watch import LIST_S
 from actors.supervision.processes import actor_class, actor_options, list_nodes
-from actors.supervision.release import RELEASE
 from actors.supervision.roles import RoleActor
 from actors.supervision.spares import PREFIX
 from cluster.config import Config
@@ -65,7 +65,7 @@ class Replacement:
     config: Config
     predecessor: str
     """The id of the run to replace."""
-    has_switched: bool = False
+    is_switching: bool = False
     """Whether the old cluster may have been asked to stop."""
 
     async def plan(self) -> list[str]:

@@ -26,7 +26,7 @@ import msgspec
 
 from actors.startup.run_files import RunFile, forget_run_file, write_run_file
 from actors.storage.database import StoreError
-from actors.storage.lease import run_id
+from actors.storage.lease import read_lease, run_id
 from actors.storage.shared_store import SharedStore, open_store
 from actors.supervision.succession import STOP
 from cluster.config import Config
@@ -37,6 +37,8 @@ POLL_S = 0.25
 RENEW_S = 1.0
 ABANDONED_S = 15.0
 """How long the launch lock must stay unchanged before another command takes it."""
+TAKEN_S = 0.5
+"""The time within which a waiting replacement takes a released lease."""
 DEAD_S = 8.0
 """How long the coordinator's lease must stay unchanged before the cluster counts as dead.
 
@@ -71,6 +73,16 @@ def is_stop_requested(store: SharedStore, run: RunFile) -> bool:
     return store.documents.get(STOP) == _run_id(run)
 
 
+def wait_for_successor(store: SharedStore, run: RunFile) -> RunFile | None:
+    """Return the record of the cluster that takes the lease which `run` has just released, or None. Blocking."""
+    begun_s = time.monotonic()
+    while (record := read_record(store)) is None or record.secret == run.secret:
+        if time.monotonic() - begun_s > (DEAD_S if read_lease(store.postgres).run else TAKEN_S):
+            return None
+        time.sleep(POLL_S)
+    return record
+
+
 def _run_id(run: RunFile) -> bytes:
     return run_id(bytes.fromhex(run.secret)).encode()
 
@@ -82,8 +94,6 @@ def locate(config: Config) -> RunFile:
         NotRunning: The cluster has not started, or was stopped.
         StoreError: The store is unreachable.
     """
-    from actors.storage.lease import read_lease
-
     with open_store(config) as store:
         run = read_record(store)
         if run is None:
@@ -99,8 +109,6 @@ def locate(config: Config) -> RunFile:
 
 async def has_coordinator(store: SharedStore, patience_s: float) -> bool:
     """Return whether a coordinator renews its lease within `patience_s`. Raises StoreError."""
-    from actors.storage.lease import read_lease
-
     deadline = time.monotonic() + patience_s
     lease = first = await asyncio.to_thread(read_lease, store.postgres)
     # A lease that is released but still names its run is being handed over to the standby.

@@ -15,6 +15,5 @@ node_watch          lists and probes the machines
 draining            the parts of a drain that need Ray or the lease
 autoscaling         runs the autoscaler in the coordinator's process
 growing             requests nodes from Ray, and has unneeded ones drained
-release             refuses a process of another release
 processes           Ray options and process setup for all actors
 """

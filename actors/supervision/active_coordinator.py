@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
+from actors.release import RELEASE
 from actors.runtime.following import announce
 from actors.runtime.shell import Shell
 from actors.runtime.start import close_clients, start_coordinator
@@ -23,7 +24,6 @@ from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
 from actors.supervision.processes import actor_class, actor_options, leave, list_nodes
-from actors.supervision.release import RELEASE
 from actors.supervision.roles import RoleActor
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 CALM_S = 10.0
 """The longest that a new coordinator delays its standby to leave the CPU to a recovery."""
+RECONNECT_S = 30.0
+"""How long a cluster that replaces another one delays its spares, to leave the CPU to the returning clients."""
 METRICS_PORT_S = 0.2
 """How long to wait for the metrics port before falling back to another one."""
 
@@ -123,9 +125,13 @@ class ActiveCoordinator:
             if settings.metrics.enabled:
                 await wait_for_port(settings.metrics.host, settings.metrics.port, METRICS_PORT_S)
         anywhere = settings.ray.spares if self._own else 0  # on an existing Ray cluster, each node has its own
-        self._spares = SparePools(
-            anywhere, incarnation, self._make_process, self._kill, lambda: self._machine.calm, first
-        )
+        is_replacement = bool(first) and not self._own
+        spares_at_s = time.monotonic() + (RECONNECT_S if is_replacement else 0)
+
+        def is_calm() -> bool:
+            return self._machine.calm and time.monotonic() >= spares_at_s
+
+        self._spares = SparePools(anywhere, incarnation, self._make_process, self._kill, is_calm, first)
         self._nodes = NodeWatch(lambda: list_nodes(settings.ray.cpus_per_role), self._spares)
         if not self._own:
             self._machine.handle(await self._nodes.first_report())

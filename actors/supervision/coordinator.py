@@ -24,6 +24,7 @@ import msgspec
 import ray
 
 from actors.logs import start_logging
+from actors.release import RELEASE, check_release
 from actors.storage.lease import Candidate
 from actors.supervision.lock_succession import LockSuccession
 from actors.supervision.processes import (
@@ -35,7 +36,6 @@ from actors.supervision.processes import (
     nodes_alive,
     prepare_process,
 )
-from actors.supervision.release import RELEASE, check_release
 from actors.supervision.standby import NAMES
 from actors.supervision.succession import Succession
 from cluster.config import Config, config_from
@@ -116,8 +116,8 @@ class CoordinatorActor:
     async def prepare(self) -> None:
         """Load everything that `start` needs in a detached cluster."""
         check_release(self._release)
-        for module in ("cluster_services", "sinks.supervisor", *(["web.child"] if self._settings.web.enabled else [])):
-            await asyncio.to_thread(importlib.import_module, f"actors.{module}")
+        services = await asyncio.to_thread(importlib.import_module, "actors.cluster_services")
+        await asyncio.to_thread(services.preload, self._settings)
         await self._prepare()
 
     async def start(

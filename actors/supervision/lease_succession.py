@@ -36,6 +36,8 @@ END_S = 5.0
 """How long a stopping cluster waits for each of its last writes to the store."""
 PREDECESSOR_S = 30.0
 """How long a cluster that is being replaced may take to stop. It is then fenced, as after a crash."""
+ENDING_READ_S = 0.02
+"""The interval between two reads of the lease while its holder shuts down, and clients wait for the next one."""
 REDIAL_S = 0.1
 
 log = logging.getLogger("kittiwake")
@@ -123,8 +125,11 @@ class LeaseSuccession:
     async def _compete(self, read: Callable[[], Lease], watch: LeaseWatch, goes_on: Callable[[Lease], bool]) -> bool:
         """Read the lease until this process has taken it (True), or `goes_on` rejects what was read (False)."""
         while True:
+            pause_s = READ_MS / 1000
             try:
                 lease = await self._calls.attempt(read)
+                if not lease.run:
+                    pause_s = ENDING_READ_S
                 if lease.holder != self._holder:
                     if not goes_on(lease):
                         return False
@@ -138,7 +143,7 @@ class LeaseSuccession:
                     return True
             except StoreUnavailable:
                 watch.failed()
-            await asyncio.sleep(READ_MS / 1000)
+            await asyncio.sleep(pause_s)
 
     async def _wait_for_exit(self, lease: Lease) -> None:
         """Hold a connection to the lease's holder, and return when its machine refuses the next one.

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from actors.logs import start_logging, write_summaries
+from actors.release import RELEASE, check_release
 from actors.supervision.processes import leave, node_address, prepare_process
-from actors.supervision.release import RELEASE, check_release
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
@@ -67,6 +67,10 @@ def _check_machine(config: Config) -> None:
         read_token(config.metrics)
     with open_store(config):
         importlib.import_module("actors.storage.postgres_sessions")
+    if config.output.path is not None:
+        from actors.storage.output_storage import open_storage
+
+        open_storage(config).close()  # loads the code for its location, and sends no request
 
 
 class RoleActor:

@@ -25,6 +25,7 @@ import argparse
 import asyncio
 import itertools
 import ssl
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -41,7 +42,7 @@ from bench.fleet.traffic import Profile
 from bench.machines.clients import MQTT_PORT, USER, Clients
 from bench.machines.hosts import PUBLIC_ADDRESS, descendants, kill
 from bench.machines.site import RayCluster, Site, missing_from_output, start_cluster, wait_for_ray
-from cluster.config import load_config
+from cluster.config import Config, load_config
 
 KILLS = [
     f"{victim}:{step}"
@@ -64,7 +65,6 @@ class UpgradeTrial:
             raise SystemExit(f"--plan has unknown steps: {', '.join(sorted(unknown))}")
         self._numbers = itertools.count(1)
         self._idle: RayCluster | None = None  # consecutive kills alternate between two Ray clusters, to save time
-        self._tls = ssl.create_default_context(cafile=site.image / "ca.pem")
 
     async def run(self) -> dict[str, Any]:
         site, options, ledger = self._site, self._options, self._clients.ledger
@@ -72,7 +72,6 @@ class UpgradeTrial:
         for host in (site.head, *site.nodes):
             site.boot(host)
         start_cluster(site)
-        self._clients.start(site.password, site.image / "ca.pem", options.timeout)
         fleet = MixedFleet(
             MQTT_PORT,
             options.devices,
@@ -81,7 +80,7 @@ class UpgradeTrial:
             backoff_max_s=BACKOFF_MAX_S,
             credentials=(USER, site.password),
             host=PUBLIC_ADDRESS,
-            tls=self._tls,
+            tls=ssl.create_default_context(cafile=site.image / "ca.pem"),
         )
         connected = sum(one.profile.persistent for one in fleet.ledger.accounts.values())
         offline = FleetLedger()
@@ -90,14 +89,16 @@ class UpgradeTrial:
             for n in range(options.sessions - connected)
         ]
         await self._wake(sleepers)
+        self._clients.start(site.password, site.image / "ca.pem", options.timeout)
         async with fleet:
             await fleet.settle()
             rows = [await self._measure(step, fleet) for step in self._plan]
+            missing = await asyncio.to_thread(self._clients.finish, options.timeout)
             # A will that the broker still holds would arrive in this time.
             await asyncio.gather(self._wake(sleepers), asyncio.sleep(self._config.mqtt.will_hold_s))
             verdict = await fleet.settle()
         print(verdict, file=sys.stderr)
-        missing = self._clients.finish(options.timeout) | {"output": missing_from_output(site, ledger)}
+        missing["output"] = missing_from_output(site, ledger)
         missing["sessions"] = offline.verdict().counts["lost_sessions"]
         counts = ledger.count(dict.fromkeys(ledger.sent, 0), ledger.mark())
         gaps = {row["step"]: row["gap_s"] for row in sorted(rows, key=lambda row: row["gap_s"])}
@@ -120,10 +121,12 @@ class UpgradeTrial:
     async def _wake(self, sleepers: list[MixedClient]) -> None:
         """Let each client create or resume its persistent session, and disconnect."""
         turns = asyncio.Semaphore(LOGINS_AT_ONCE)
+        tls = ssl.create_default_context(cafile=self._site.image / "ca.pem")
+        tls.set_ecdh_curve("prime256v1")  # these logins are not measured, and would take minutes with a larger curve
 
         async def visit(client: MixedClient) -> None:
             async with turns:
-                client.host, client.tls = PUBLIC_ADDRESS, self._tls
+                client.host, client.tls = PUBLIC_ADDRESS, tls
                 client.start(MQTT_PORT)
                 await self._wait(f"{client.name} has logged in", lambda: client.is_online)
                 client.stop(is_cut=False)
@@ -185,12 +188,7 @@ class UpgradeTrial:
         words = ["up", "--detach"] + ["--replace"] * (step != "restart")
         command = first.start(*site.command(*words))
         if step in KILLS:
-            victim, moment = step.split(":")
-            self._wait_for_moment(moment, lambda: command.poll() is not None)
-            if victim == "command":
-                kill(descendants([command]))
-            else:
-                kill((old if victim == "old" else site.ray).actors())
+            kill_during_switch(step, self._config, command, old, site.ray)
         if has_failed := bool(command.wait()):
             if step not in KILLS:
                 raise RuntimeError(f"`kittiwake up` failed; see {first.name}.log in the folder of --logs")
@@ -200,18 +198,24 @@ class UpgradeTrial:
             kill(descendants(old.processes))
         return 1 + has_failed
 
-    def _wait_for_moment(self, moment: str, has_ended: Callable[[], bool]) -> None:
-        earlier = set(self._site.ray.actors())
-        with open_store(self._config) as store:
-            record, old = read_record(store), read_lease(store.postgres).run
-            assert record is not None, "the old cluster is running"
-            conditions: dict[str, Callable[[], bool]] = {
-                "warming": lambda: len(set(self._site.ray.actors()) - earlier) > 1,
-                "requested": lambda: is_stop_requested(store, record),
-                "stopping": lambda: read_lease(store.postgres).run != old,
-                "restoring": lambda: (lease := read_lease(store.postgres)).run not in (old, "") and lease.port > 0,
-            }
-            while not conditions[moment]():
-                if has_ended():
-                    raise RuntimeError(f"`kittiwake up --replace` ended before the step {moment!r}")
-                time.sleep(0.2 if moment == "warming" else 0.02)
+
+def kill_during_switch(
+    step: str, config: Config, command: subprocess.Popen[Any], old: RayCluster, new: RayCluster
+) -> None:
+    """Carry out one of KILLS. `command` is a `kittiwake up --replace` that has just been started."""
+    victim, moment = step.split(":")
+    earlier = set(new.actors())
+    with open_store(config) as store:
+        record, run = read_record(store), read_lease(store.postgres).run
+        assert record is not None, "the old cluster is running"
+        conditions: dict[str, Callable[[], bool]] = {
+            "warming": lambda: len(set(new.actors()) - earlier) > 1,
+            "requested": lambda: is_stop_requested(store, record),
+            "stopping": lambda: read_lease(store.postgres).run != run,
+            "restoring": lambda: (lease := read_lease(store.postgres)).run not in (run, "") and lease.port > 0,
+        }
+        while not conditions[moment]():
+            if command.poll() is not None and not conditions[moment]():
+                raise RuntimeError(f"`kittiwake up --replace` ended before the step {moment!r}")
+            time.sleep(0.2 if moment == "warming" else 0.02)
+    kill(descendants([command]) if victim == "command" else (old if victim == "old" else new).actors())

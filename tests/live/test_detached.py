@@ -11,13 +11,18 @@ import urllib.request
 import psycopg
 import pytest
 
-from actors.supervision.release import RELEASE
+from actors.release import RELEASE
+from bench.common.servers import unused_port
+from bench.fleet.mixed import MixedFleet
+from bench.machines.site import RayCluster
+from bench.machines.upgrade import KILLS, kill_during_switch
+from cluster.config import load_config
 from tests.live.nodes_support import pytestmark  # noqa: F401
 from tests.live.ray_nodes import ray_cluster, raylet_of
 from tests.live.support import Machine, finished, settings_for
 from tests.support.processes import lives, parent
 from tests.support.sinks import Receiver
-from tests.support.waiting import wait_for
+from tests.support.waiting import PATIENCE_S, wait_for
 
 
 def pids(status):
@@ -65,6 +70,41 @@ def test_replace_starts_refuses_without_harm_switches_and_is_safe_to_repeat(stor
     assert "nothing is replaced" in new.run(*words)[1]
     assert pids(old.status()) == running
     assert f"release {RELEASE}" in new.start("status").communicate()[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("victim", ["command", "old", "new"])
+def test_a_kill_at_each_step_of_a_replacement_loses_nothing(victim, store_url, tmp_path, stack):
+    port, sides, words = unused_port(), [], ("up", "--replace", "--detach")
+    for name in ("one", "other"):
+        cluster = stack.enter_context(ray_cluster(head_cpus=1, workers=0))
+        settings = settings_for(cluster, store_url) | {"web": {"enabled": False}, "mqtt": {"port": port}}
+        raylets = [one.process for one in cluster.head_node.all_processes["raylet"]]
+        sides.append((Machine(tmp_path / name, settings), RayCluster(processes=raylets)))
+    sides[0][0].run(*words)
+
+    def switch(step):
+        (_, old), (machine, new) = sides
+        command = machine.start(*words)
+        kill_during_switch(step, load_config(machine.config), command, old, new)
+        print(step, *command.communicate())
+        if victim == "command" and step != "command:warming":
+            wait_for(lambda: not old.actors() and machine.status().get("state") == "serving", "the switch is stuck")
+        if command.returncode:
+            machine.run(*words)
+        assert set(pids(machine.status())) <= set(new.actors())
+        sides.reverse()
+
+    async def scenario():
+        async with MixedFleet(port, rate=20, timeout_s=PATIENCE_S, backoff_max_s=1) as fleet:
+            for step in (one for one in KILLS if one.startswith(victim)):
+                traffic = asyncio.create_task(fleet.run())
+                await asyncio.to_thread(switch, step)
+                traffic.cancel()
+                print(step, verdict := await fleet.settle())
+                assert not verdict.faults
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.slow

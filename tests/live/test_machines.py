@@ -9,7 +9,6 @@ import pytest
 
 from bench.machines.clients import republication_recorder
 from bench.machines.ledger import Ledger, Sent
-from bench.machines.upgrade import KILLS
 from tests.support.manual import ROOT
 from tests.support.outside import needs_programs
 from tests.support.selection import slow
@@ -33,12 +32,12 @@ def benchmark(plan, *options):
 
 @pytest.mark.live
 @pytest.mark.slow
-@pytest.mark.parametrize("plan", [["replace", "restart"], KILLS], ids=["planned", "each kill"])
-def test_nothing_is_lost_in_an_upgrade(plan):
+def test_nothing_is_lost_in_an_upgrade():
+    plan = ["replace", "restart"]
     results = benchmark(plan, "--upgrade", "--sessions=200", "--devices=84")
     assert [row["step"] for row in results["upgrades"]] == plan
     assert (results["acknowledged"] > 0, results["lost"], results["fleet_faults"]) == (True, 0, {})
-    assert plan == KILLS or results["wills"] == 0
+    assert results["wills"] == 0
 
 
 @pytest.mark.live

@@ -7,6 +7,7 @@ import contextlib
 from types import SimpleNamespace
 from unittest import mock
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -40,7 +41,7 @@ def machines(tmp_path, store_url, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     for module in (cluster_services, detached, run_record):
         monkeypatch.setattr(module, "POLL_S", 0.01)
-    monkeypatch.setattr(cluster_services, "RayFacts", lambda: SimpleNamespace(read=dict))
+    monkeypatch.setattr(cluster_services, "ray_facts", SimpleNamespace(read=dict))
     monkeypatch.setattr(cluster_services, "kill_actors", lambda: None)
     monkeypatch.setattr(cluster_services, "kill_self", lambda: None)
     return [Machine(tmp_path / name, store_url, DETACHED) for name in ("one", "other")]
@@ -194,7 +195,7 @@ async def test_one_command_at_a_time_holds_the_launch_lock_and_an_abandoned_lock
 async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch):
     handed_over = Lease(term=1, run="city", released=True)
     reads = iter([handed_over, handed_over, Lease(term=2, run="city", released=False), Lease(term=2)])
-    monkeypatch.setattr("actors.storage.lease.read_lease", lambda _: next(reads))
+    monkeypatch.setattr(run_record, "read_lease", lambda _: next(reads))
     monkeypatch.setattr(run_record, "POLL_S", 0)
     store = SimpleNamespace(postgres=None)
     assert await run_record.has_coordinator(store, 60)
@@ -234,5 +235,64 @@ def test_replace_refuses_to_lower_a_budget_below_what_is_held(machines, tmp_path
                 with pytest.raises(KittiwakeError, match=f"NOT REPLACED.*{setting}"):
                     await detached.check_budgets(lowered, old)
             assert "everything" not in cluster.ended
+
+    asyncio.run(run())
+
+
+def record_successor(store, config):
+    successor = RunFile("city", 0, "", 0, "ab" * 32, [], settings=msgspec.to_builtins(config))
+    store.documents.put(run_record.RUN, msgspec.json.encode(successor))
+    return successor
+
+
+@conversation
+async def test_up_attaches_to_a_replacement_whose_command_was_killed(machines, tmp_path, monkeypatch):
+    config = machines[0].config
+    async with coordinator(config, tmp_path / "first"):
+        pass
+    monkeypatch.setattr(detached, "has_coordinator", mock.AsyncMock(return_value=True))
+    with open_store(config) as store, open_store(config) as other:
+        run_record.request_stop(store, read_record(store))
+        looking = asyncio.create_task(detached._running(store, 0))
+        await asyncio.sleep(0)
+        assert record_successor(other, config).secret == (await looking).secret
+
+
+@conversation
+async def test_a_replacement_that_dies_before_its_stop_request_changes_nothing(machines, tmp_path, monkeypatch):
+    async def start_cluster(*arguments):
+        arguments[-1].is_switching = True
+        raise KittiwakeError("the coordinator has died")
+
+    monkeypatch.setattr(detached, "start_cluster", start_cluster)
+    monkeypatch.setattr(detached, "check_start", mock.AsyncMock())
+    monkeypatch.setattr(detached, "kill_actors", lambda: None)
+    monkeypatch.setattr(detached, "_connected", lambda _: contextlib.nullcontext(SimpleNamespace(nodes=list)))
+    config, said = machines[0].config, []
+    async with coordinator(config, tmp_path / "first"):
+        with pytest.raises(KittiwakeError, match="has died"):
+            await detached.start_or_attach(config, fresh=False, say=said.append, replace=True)
+        assert any("NOT REPLACED" in line for line in said)
+        assert run_record.locate(config).secret == SECRET.hex()
+
+
+@pytest.mark.parametrize(("next_path", "seals"), [("same", False), ("other", True), (None, True)])
+def test_a_stop_seals_the_output_unless_a_replacement_continues_it(machines, tmp_path, monkeypatch, next_path, seals):
+    def writing_to(name):
+        return replace(machines[0].config, output=replace(machines[0].config.output, path=f"file://{tmp_path}/{name}"))
+
+    monkeypatch.setattr("actors.storage.output_writer.seal_output", seal := mock.Mock())
+    monkeypatch.setattr(cluster_services, "kill_self", end := mock.Mock())
+    monkeypatch.setattr(run_record, "DEAD_S", 0)
+
+    async def run():
+        async with coordinator(config := writing_to("same"), tmp_path / "first"):
+            with open_store(config) as store:
+                old = read_record(store)
+                if next_path:
+                    record_successor(store, writing_to(next_path))
+                run_record.request_stop(store, old)
+                await until(lambda: end.called)
+                assert (seal.called, bool(read_record(store))) == (seals, bool(next_path))
 
     asyncio.run(run())
