@@ -13,7 +13,7 @@ The mixed fleet runs beside the other clients. The steps of --plan are (default:
 
     gap_s         the longest gap between two MQTT clients that try to reconnect every 0.5 s
     pause_s       the same for all clients with numbered readings, which includes the SDK's backoff
-    fleet_s       how long some client of the fleet was offline, which includes its backoff
+    fleet_s       the longest period in which the fleet was not fully online, which includes backoff and rebalancing
     wills         the wills that the fleet's applications received
 
 The exit status is 1 if anything was lost, duplicated or reordered, or if a plan without kills published a will.
@@ -147,12 +147,13 @@ class UpgradeTrial:
         first = ledger.mark()
         traffic = asyncio.create_task(fleet.run())
         await asyncio.sleep(self._options.hold)
-        begin, offline = time.monotonic(), []
+        begin = time.monotonic()
+        online = [begin]
         upgrade = asyncio.create_task(asyncio.to_thread(self._upgrade, step))
 
         def is_back() -> bool:
-            if not (is_online := all(one.is_online for one in fleet.ledger.accounts.values())):
-                offline.append(time.monotonic())
+            if is_online := all(one.is_online for one in fleet.ledger.accounts.values()):
+                online.append(time.monotonic())
             return upgrade.done() and bool(is_online or upgrade.exception())
 
         await self._wait(f"the fleet is back after {step}", is_back)
@@ -166,7 +167,7 @@ class UpgradeTrial:
             "commands": commands,
             "gap_s": round(ledger.pause_s(begin, end, [("persistent", "qos-1")]), 1),
             "pause_s": round(ledger.pause_s(begin, end), 1),
-            "fleet_s": round(offline[-1] - offline[0], 1),
+            "fleet_s": round(max(later - earlier for earlier, later in itertools.pairwise(online)), 1),
             "lost": ledger.count(first, mark)["lost"] + after["lost"] - before["lost"],
             "wills": after["wills"] - before["wills"],
             "took_s": round(end - begin, 1),
