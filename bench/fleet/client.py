@@ -143,6 +143,10 @@ class MixedClient(FleetDevice):
         if not self._is_lost:
             await self._answered.wait()
 
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # With TLS and a busy loop, the end of the previous connection can be reported after this attempt has begun.
+        self._is_lost = False
+
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self._ledger.offline(self.name)

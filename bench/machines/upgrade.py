@@ -156,7 +156,12 @@ class UpgradeTrial:
                 online.append(time.monotonic())
             return upgrade.done() and bool(is_online or upgrade.exception())
 
-        await self._wait(f"the fleet is back after {step}", is_back)
+        try:
+            await self._wait(f"the fleet is back after {step}", is_back)
+        except TimeoutError as error:
+            away = [(one.name, one.attempts, one.last_error) for one in fleet.clients if not one.is_online]
+            error.add_note(f"{len(away)} devices are offline, such as (name, attempts, last error) {away[:10]}")
+            raise
         commands, mark = upgrade.result(), ledger.mark()
         await self._wait("every subscriber receives from every publisher", lambda: ledger.has_passed(mark))
         end = time.monotonic()
