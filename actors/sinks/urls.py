@@ -96,9 +96,11 @@ class AllowedUrls:
 
 def _allows(entry: URL, any_port: bool, url: URL) -> bool:
     host, wanted = url.raw_host or "", entry.raw_host or ""
+    # The zone of an IPv6 address can end like a domain, as in `[::1%.city.example]`.
+    is_subdomain = host.endswith(wanted[1:]) and re.fullmatch(r"[\w.-]+", host) is not None
     return (
         url.scheme == entry.scheme
-        and (host.endswith(wanted[1:]) if wanted.startswith("*.") else host == wanted)
+        and (is_subdomain if wanted.startswith("*.") else host == wanted)
         and (any_port or url.port == entry.port)
         and f"{url.raw_path}/".startswith(entry.raw_path.rstrip("/") + "/")
     )
