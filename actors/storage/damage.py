@@ -25,7 +25,7 @@ _PLAIN_FILES = {
     "dead-letters-*.jsonl.1": "its dead letters can no longer be listed or resent",
     "autoscaler.json": "the autoscaler's mode and pause are lost",
     "privacy.salt": "hashed keys differ from the earlier ones",
-    "ngsi.key": "earlier NGSI subscriptions and acknowledgements of alarms cannot be read",
+    "ngsi.key": "earlier NGSI subscriptions, registered phones and acknowledgements of alarms cannot be read",
 }
 """The files other than databases that have commit records, and the effect of their damage."""
 

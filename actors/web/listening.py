@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import socket
 from collections.abc import Callable
 
@@ -32,6 +33,9 @@ def check_files(config: Config) -> None:
     if config.web.push is not None:
         from actors.sinks.urls import AllowedUrls  # slow to import
 
+        # Only Apple refuses a contact such as `mailto:me@localhost`, so the mistake would go unnoticed.
+        if not re.fullmatch(r"(mailto:[^\s@<]+@|https://)[\w-]+\.\S+", config.web.push.contact):
+            raise ConfigError("web.push.contact: expected mailto:NAME@DOMAIN or https://DOMAIN, with a public domain")
         try:
             AllowedUrls(config.web.push.endpoints)
         except ConfigError as error:

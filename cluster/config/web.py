@@ -41,9 +41,10 @@ class WebPush(Settings, frozen=True):
     host's subdomains. The defaults are the services of Google, Mozilla, Apple and Microsoft.
     """
 
-    contact: Annotated[str, Meta(pattern=r"^(mailto:|https://)\S{3,200}\Z")]
+    contact: Annotated[str, Meta(max_length=200)]
     endpoints: tuple[str, ...] = (
         "https://fcm.googleapis.com",
+        "https://jmt17.google.com/fcm",
         "https://updates.push.services.mozilla.com",
         "https://*.push.apple.com",
         "https://*.notify.windows.com",

@@ -25,6 +25,7 @@ from msgspec import inspect
 from actors.storage import lease, postgres, postgres_coordinator, postgres_sessions, session_store, store, store_disk
 from actors.uplink import outbox_file
 from actors.web.history import index
+from actors.web.push.records import Phone, PushedAlarm
 from autoscaler.controller import Memory
 from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
@@ -153,6 +154,7 @@ def formats():
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
         Format("notes", 3, describe_types(will=DueWill, older=OlderValues)),
+        Format("push", 1, describe_types(phone=Phone, alarm=PushedAlarm)),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

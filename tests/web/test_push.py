@@ -13,13 +13,17 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric import ec
 from playwright.async_api import async_playwright, expect
 
+from actors.sinks.consumer import UndeliverableError
 from actors.web.child import web_child
 from actors.web.console.alarms.records import RecordStore
+from actors.web.listening import check_files
 from actors.web.push import outbox, protocol, runner
 from actors.web.site import Site
 from cluster import connect, health
+from cluster.config import Config
+from cluster.config.web import WebPush, WebSettings
 from cluster.coordinator import sinks
-from cluster.errors import RejectedError
+from cluster.errors import ConfigError, RejectedError
 from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker
 from tests.support.sinks import FAST_RETRY_S, Receiver
@@ -80,6 +84,43 @@ def test_encryption_reproduces_the_example_of_rfc_8291():
         "DGv6ra1nlYgDCS1FRnbzlwAAEABBBP4z9KsN6nGRTbVYI_c7VJSPQTBtkgcy27mlmlMoZIIgDll6e3vCYLocInmYWAmS6TlzAC8wEqKK6PBru3"
         "jl7A_yl95bQpu6cVPTpK4Mqgkf1CXztLVBSt2Ks3oZwbuwXPXLWyouBWLVWGNWQexSgSxsj_Qulcy4a-fN"
     )
+
+
+def test_the_default_list_has_the_browsers_services_and_no_lookalikes():
+    """`check` only parses the URL, and connects to nothing."""
+    check = protocol.PushSender(WebPush(contact="mailto:air@city.example"), b"secret").check
+    for url in ("https://jmt17.google.com/fcm/send/a:b", "https://wns2-am3p.notify.windows.com/w/?token=a%2bb%2f%3d"):
+        assert str(check(protocol.PushAddress(url, "", ""))) == url
+    for host in ("[::1%.push.apple.com]", "[::1%25a.push.apple.com]", "web.push.apple.com.example"):
+        with pytest.raises(UndeliverableError):
+            check(protocol.PushAddress(f"https://{host}/a", "", ""))
+
+
+@pytest.mark.parametrize("contact", ["air@city.example", "mailto:air@localhost", "mailto:<air@city.example>"])
+def test_a_contact_that_apple_would_refuse_is_an_error(contact):
+    with pytest.raises(ConfigError, match="mailto:NAME@DOMAIN"):
+        check_files(Config(web=WebSettings(push=WebPush(contact=contact))))
+
+
+@full
+async def test_a_replaced_secret_cuts_off_its_phones_with_a_last_message(tmp_path):
+    old, new = (str(stored_secret(one)) for one in ("emca", "new"))
+    async with pushing(tmp_path) as (fleet, service):
+        set_users(tmp_path, acme={"secrets": [old, new]})
+        for name in ("idle", "waiting", "renewed"):
+            await add(fleet, service, name, "acme", station="other" if name == "idle" else None)
+        service.statuses["waiting"] = 503
+        await fleet.boss.publish(truck("acme-1", 9))
+        await screens_become(service, renewed=["warm: acme-1"])
+        await (http := await fleet.visitor()).post("/login", json={"user": "acme", "password": "new"})
+        assert await register(http, service, "renewed", "acme") == 200
+        set_users(tmp_path, acme={"secrets": [new]})
+        await row_when(fleet, lambda row: (row["phones"], row["waiting_messages"]) == (2, 0))
+        service.statuses.clear()
+        await fleet.boss.publish(truck("acme-1", 4))
+        await row_when(fleet, lambda row: row["phones"] == 1)
+        last = ["Notifications have stopped. Log in again to get alarms."]
+        await screens_become(service, idle=last, waiting=last, renewed=["warm: acme-1 ended"])
 
 
 @full

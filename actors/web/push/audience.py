@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import cache
 from itertools import accumulate
@@ -18,8 +19,9 @@ from actors.web.users import MAP_CLIENT
 from cluster.client import Notification
 from cluster.config import WebSettings
 from cluster.language.geo import metres_between
+from cluster.messages import HTTP_LISTENER
 from cluster.readings.reading import ReadingColumns
-from cluster.users.gate import Gate
+from cluster.users.gate import Gate, LoggedIn, LoginRefused
 from cluster.wire.results import PER_ATTRIBUTE, SCOPE_ATTRIBUTE
 
 PAYLOAD_BYTES: Final = 4096
@@ -55,7 +57,14 @@ class Audience:
         if settings.login == ("none" if owner.user else "required") or self.is_removed(owner):
             return False
         permission = self._gate.permission(owner.user or settings.user, owner.guest, MAP_CLIENT)
-        return permission is not None and permission.admits(start.payload)
+        return permission is not None and not self.is_revoked(owner) and permission.admits(start.payload)
+
+    def is_revoked(self, owner: Owner) -> bool:
+        """Return whether the owner must log in again. A disabled user need not, because it may be enabled again."""
+        if not owner.user or (permission := self._gate.permission(owner.user, owner.guest, MAP_CLIENT)) is None:
+            return owner.guest is not None
+        login = LoggedIn(permission, f"/{MAP_CLIENT}", guest=owner.guest, listener=HTTP_LISTENER, proof=owner.proof)
+        return isinstance(self._gate.current(login, time.time_ns() // 1_000_000), LoginRefused)
 
     def is_removed(self, owner: Owner) -> bool:
         return self._gate.has_removed(owner.user, owner.identity)
@@ -78,8 +87,10 @@ class Audience:
         return selects
 
     def message(self, phone: Phone, alarms: list[PushedAlarm]) -> dict[str, object]:
-        """Return the message about one alarm, the count of several, or a test for none. See page/push-worker.js."""
+        """Return the message about one alarm, the count of several, or for none, whether the phone gets alarms."""
         words = self._words.get(phone.choice.language, self._words["en"])
+        if not alarms and self.is_revoked(phone.owner):
+            return {"tag": "revoked", "title": words["push.revoked"]}
         if not alarms:
             return {"tag": "test", "title": words["push.works"]}
         if len(alarms) > 1:

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import count, islice
 
+from msgspec.structs import replace
 from yarl import URL
 
 from actors.sinks.alarms import STARTS, alarm_of
@@ -133,14 +134,16 @@ class PushOutbox(Destination):
     def put(self, phone: Phone, per_network: int) -> None:
         """Add a phone or change its choice. Raises RefusedError."""
         known = self.find(phone.address.endpoint)
-        if known is None or (known.owner, known.address) != (phone.owner, phone.address):
+        # After a login with a new secret, the phone keeps its waiting messages and gets the ends of its alarms.
+        owner = known and replace(known.owner, proof=phone.owner.proof)
+        if known is None or (owner, known.address) != (phone.owner, phone.address):
             self.check_space(phone, per_network)
             self.delete(phone.address.endpoint)
             phone.place, phone.serial = self._taken.index(0), next(self._serials)
             known = self._add_phone(phone).phone
-        elif known.choice == phone.choice:
+        elif (known.owner, known.choice) == (phone.owner, phone.choice):
             return
-        known.choice = phone.choice
+        known.owner, known.choice = phone.owner, phone.choice
         self.records.unsaved[Phone][known.place] = known
 
     def delete(self, endpoint: str) -> None:
@@ -153,9 +156,13 @@ class PushOutbox(Destination):
         self._count(one.phone, -1)
         self.records.unsaved[Phone][one.phone.place] = None
 
-    def delete_orphans(self) -> None:
-        for endpoint in [key for key, one in self._recipients.items() if self.audience.is_removed(one.phone.owner)]:
-            self.delete(endpoint)
+    async def check_owners(self) -> None:
+        """Delete the phones of removed users, and send a last message to those whose login is revoked."""
+        async for endpoint in in_turns(list(self._recipients)):
+            if (one := self._recipients.get(endpoint)) and self.audience.is_removed(one.phone.owner):
+                self.delete(endpoint)
+            elif one and one.task is None and self.audience.is_revoked(one.phone.owner):
+                one.task = self._tasks.create_task(self._drain(one))
 
     def _add_phone(self, phone: Phone) -> _Recipient:
         self.delete(endpoint := phone.address.endpoint)  # a crash can leave the record of a previous owner
@@ -254,7 +261,7 @@ class PushOutbox(Destination):
         policy = FailurePolicy(1, RETRY_S, random.random, GIVE_UP_S)
         if time.monotonic() >= one.burst_ends_s:
             one.burst = 0
-        while one.waiting:
+        while one.waiting or self.audience.is_revoked(one.phone.owner):
             if one.burst >= BURST:
                 await asyncio.sleep(max(0, one.burst_ends_s - time.monotonic()))
             async with one.host.retries if one.failing_s else one.host.attempts:
@@ -274,7 +281,7 @@ class PushOutbox(Destination):
             alarms.append(alarm)
             if one.burst < BURST:
                 break
-        if not alarms:
+        if not alarms and not self.audience.is_revoked(phone.owner):
             return 0.0
         try:
             await self.sender.post(phone.address, self.audience.message(phone, alarms))
@@ -288,10 +295,9 @@ class PushOutbox(Destination):
             if not decision.is_dead_letter:
                 self._progress.record_failure(f"sink {PUSH_SINK}", error)
                 return decision.delay_s
-            # Resending a dead letter would notify all phones again, so the loss is only counted.
-            self._record_loss(
-                f"a phone has missed {alarms[0].start.condition} ({alarms[0].start.key}): {error}", len(alarms)
-            )
+            if alarms:  # resending a dead letter would notify all phones again, so the loss is only counted
+                start = alarms[0].start
+                self._record_loss(f"a phone has missed {start.condition} ({start.key}): {error}", len(alarms))
             if now_s - one.failing_s >= GIVE_UP_S and one.host.accepted_s > one.failing_s:
                 self._progress.dropped += max(0, one.waiting - len(alarms))
                 self.delete(phone.address.endpoint)  # the service works for others, so this subscription is broken
@@ -306,4 +312,6 @@ class PushOutbox(Destination):
             self._progress.last_success = time.time()
         for alarm in alarms:
             self._finish(one, alarm, SENT)
+        if not alarms and self.audience.is_revoked(phone.owner):  # the owner may have logged in during the request
+            self.delete(phone.address.endpoint)
         return 0.0

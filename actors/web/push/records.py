@@ -47,6 +47,8 @@ class Owner(msgspec.Struct, frozen=True):
     user: str = ""
     identity: str = ""
     guest: GuestLogin | None = None
+    proof: bytes = b""
+    """The digest of the secret, so that a stolen secret receives nothing once it is replaced."""
 
 
 class Phone(msgspec.Struct):

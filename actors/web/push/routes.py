@@ -118,7 +118,10 @@ class _Routes:
         self, request: web.Request, outbox: PushOutbox, given: _Registration, known: Phone | None
     ) -> None:
         session, most = await request.app[VISITORS].admit(request), self._settings.viewers_per_address
-        owner = Owner(session.user, session.login.permission.identity, session.login.guest) if session else Owner()
+        owner = Owner()
+        if session is not None:
+            assert isinstance(session.login.proof, bytes), "the map has no login by certificate"
+            owner = Owner(session.user, session.login.permission.identity, session.login.guest, session.login.proof)
         if owner.user != (given.user or ""):
             raise refusal(web.HTTPForbidden, "the login has changed; log in again", "login")
         phone = Phone(

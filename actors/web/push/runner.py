@@ -140,6 +140,8 @@ class PushRunner:
     async def _follow_users(self, outbox: PushOutbox) -> None:
         version = None
         while True:
-            if version != (version := (await self._users.gate()).version):
-                outbox.delete_orphans()
+            gate = await self._users.gate()
+            if gate.take_expired(time.time_ns() // 1_000_000) or version != gate.version:
+                version = gate.version
+                await outbox.check_owners()
             await asyncio.sleep(TICK_S)
