@@ -24,11 +24,11 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.config.sinks import Sink, WebhookSink
 from cluster.coordinator import mutes
 from cluster.errors import ConfigError, KittiwakeError, RefusedError
+from tests.integration.actors.sinks.alarms_support import RULE, broker_for, mute, report, sent
 from tests.support.brokers.edge import edge_broker, edge_config, write_users
-from tests.support.sinks import Receiver, notification, publish, running
+from tests.support.sinks import Receiver, notification, running
 from tests.support.waiting import deadline, until
 
-RULE = "temp is number then when temp > 8 per truck"
 TEST = AttributePacker().pack({"test": True})
 
 
@@ -36,23 +36,6 @@ TEST = AttributePacker().pack({"test": True})
 def quick(monkeypatch):
     monkeypatch.setattr(consumer, "IDLE_S", 0.1)
     monkeypatch.setattr(muting, "POLL_S", 0.02)
-
-
-def broker_for(directory, receiver, filter="exists condition", **settings):
-    sinks = {"a": {"filter": filter, "webhook": {"url": receiver.url}, **settings}}
-    return edge_broker(directory, sinks=sinks, conditions={"warm": RULE})
-
-
-async def report(broker, temp, *trucks, **login):
-    await publish(broker, [{"truck": one, "temp": temp} for one in trucks], **login)
-
-
-async def mute(broker, *subject):
-    return (await broker.admin.mute(*subject, until_s=time.time() + 3600)).id
-
-
-def sent(receiver):
-    return [(one.attributes.get("key"), one.attributes["what"]) for one in receiver.accepted]
 
 
 @pytest.mark.parametrize("filter", ["exists condition", "exists condition and exists truck", RULE, f"{RULE} shared"])

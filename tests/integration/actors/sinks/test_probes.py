@@ -8,7 +8,7 @@ import contextlib
 import pytest
 
 from cluster.failure_policy import REFUSALS_MAX
-from tests.integration.actors.sinks.test_alarms import broker_for, mute, report, sent
+from tests.integration.actors.sinks.alarms_support import broker_for, mute, report, sent
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
 from tests.support.sinks import Receiver, numbered, publish, running

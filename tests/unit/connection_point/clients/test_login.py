@@ -38,7 +38,7 @@ def test_a_login_is_welcomed_with_the_limits_in_force() -> None:
     connection = edge.connect()
     edge.say(connection, hello("lab"))
     limits = (10_000, 8, 400, 4096, 256, 65_536, 3)
-    features = ("judges", "replaces", "defines", "retires", "decompresses", "rejects", "interest", "revises")
+    features = ("judges", "replaces", "defines", "retires", "decompresses", "rejects", "interest", "revises", "places")
     (welcome,) = edge.heard(connection)
     assert welcome == frames.Welcome(
         frames.VERSION, 1 << 20, *limits, context={}, now_us=welcome.now_us, **dict.fromkeys(features, True)
