@@ -25,7 +25,7 @@ from actors.storage.postgres_connection import Statement as Statement
 from cluster.config import Config
 from cluster.errors import ConfigError, newer_format
 
-FORMAT = 11
+FORMAT = 12
 """The version of the schema. Raise it with any change to a table or to the encoding of its values."""
 
 SEND_TIMEOUT_MS = 2000

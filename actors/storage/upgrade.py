@@ -37,7 +37,9 @@ WAIVER: Final = "upgrade-without-copy"
 """The operator creates this file to allow one upgrade without a copy. The previous release would refuse a new key."""
 OUTBOXES: Final = ("outbox.db", "inbox.db")
 RELEASES: Final = dict(
-    enumerate(("0.4", "0.5 or 0.6", "0.7", "0.8", "0.9 or 0.10", "0.11", "0.12 or 0.13", "0.14", "0.15", "0.16"), 4)
+    enumerate(
+        ("0.4", "0.5 or 0.6", "0.7", "0.8", "0.9 or 0.10", "0.11", "0.12 or 0.13", "0.14", "0.15", "0.16", "0.17"), 4
+    )
 )
 """The releases that wrote each earlier format of the coordinator's database."""
 

@@ -109,7 +109,7 @@ class UpgradeTrial:
             "acknowledged": sum(ledger.mark().values()),
             "lost": counts["lost"] + verdict.counts["lost"],
             "wills": verdict.counts["wills"],
-            # A crash may publish wills, and so does the stop of a release before 0.17.
+            # A crash may publish wills, and so does the stop of a release before 0.18.
             "wills_excused": bool(options.previous or set(self._plan) & set(KILLS)),
             "gap_s": gaps.get("replace"),
             "restart_gap_s": gaps.get("restart"),
