@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from actors.admin_client import admin_of, read_status
-from actors.release import RELEASE
+from actors.clients.admin_client import admin_of, read_status
+from actors.process.release import RELEASE
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.local_ray import LOOPBACK, LocalRay, UnsuitableRay

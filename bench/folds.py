@@ -39,10 +39,10 @@ from bench.common.printing import show
 from cluster.config import FoldingSettings
 from cluster.connection_point.durable import StoredNotification
 from cluster.connection_point.journal import Append, SaveFold
-from cluster.folding.fold import Fold
-from cluster.folding.query_parser import parse_query
-from cluster.folding.records import FoldRecorder
-from cluster.folding.rows import Arrival, FoldBudget, FoldLimits
+from cluster.rules.parser import parse_query
+from cluster.rules.records import FoldRecorder
+from cluster.rules.rows import Arrival, FoldBudget, FoldLimits
+from cluster.rules.running import Fold
 
 RULES = {
     "when": "when no2 > 95 per station",

@@ -23,7 +23,7 @@ from typing import Any
 
 from aiohttp import web
 
-from actors.connecting import local_client
+from actors.clients.service_login import local_client
 from actors.launch import launch
 from bench.common.environment import environment
 from bench.common.servers import LOOPBACK

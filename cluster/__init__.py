@@ -8,7 +8,7 @@ The exported names are imported lazily, so a program that only parses filters do
 The four layers, in the order in which a publication passes them. Each is a state machine that `actors/` runs:
 
     connection_point/  holds the clients' connections, sessions and queues
-    access_point       routes publications and subscription changes to the matchers
+    access_point/      routes publications and subscription changes to the matchers
     matcher/           holds a share of the subscriptions, and finds those that match a publication
     exit_point/        merges the results, and returns them to the connection points once and in order
 
@@ -16,8 +16,7 @@ What makes the layers a cluster:
 
     coordinator/       decides the membership, scales the cluster and replaces dead processes
     view/              the agreed list of slices, and the subscriptions that each matcher owns
-    role               what every slice does as a member: joining, heartbeats, reports and leaving
-    fence              stops a connection point that is cut off
+    membership/        joining, heartbeats and leaving, and the fence of a connection point that is cut off
     messages/          the messages between slices, and the events and instructions of the state machines
     wire/              client frames, encodings and lanes
 
@@ -25,31 +24,24 @@ What a subscription can ask for:
 
     language/          filters: their syntax, normal form and evaluation
     index/             the matching index
-    folding/           stateful rules, such as alarms and aggregates
+    rules/             stateful rules, such as alarms and aggregates
     conditions/        named rules that the cluster runs itself
     interest/          announced sources, and whether any subscription wants them
-    past               the clauses that ask for stored publications, such as `since`
 
 How readings enter and leave:
 
     mqtt/              MQTT packets, and their translation to client frames
     payloads/          converts a topic and payload to attributes
-    reading_time       decides when a reading was taken
-    devices            decides whether a message is a reading, and which device it belongs to
     ngsi/              the data model of FIWARE NGSI-v2
     uplink/            forwards readings to another broker through an outbox on disk
     links/             forwards readings between clusters, or to and from an MQTT broker
-    failure_policy     decides whether a failed delivery is the item's fault or the destination's
 
 Operating a cluster:
 
     config/            the settings
     users/             authentication and permissions
-    quota              each user's share of a common pool
     metrics/           the metrics
-    health             decides whether the system is healthy
-    pipeline_status    the status of the Spark pipeline
-    verdict            what happened to a publication, for `kittiwake why`
+    health/            decides whether the system is healthy
     admin              scales and inspects a running cluster from Python
 
 Libraries that may use sockets, files or an event loop:

@@ -15,8 +15,10 @@ from typing import Any, cast
 
 import msgspec
 
+from cluster.conditions.mutes import CACHED_S, Mute, MuteState
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
+from cluster.language.why import judged
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
 from cluster.messages.conditions import RetiredDevice, definition_warning
 from cluster.messages.documents import (
@@ -32,8 +34,6 @@ from cluster.messages.documents import (
     WhyFacts,
 )
 from cluster.messages.ids import subscription_id
-from cluster.mutes import CACHED_S, Mute, MuteState
-from cluster.verdict import judged
 
 POLL_S = 0.05
 DRAIN_POLL_S = 0.2
@@ -313,7 +313,7 @@ class Admin:
             filter       the filter's normal form as text; None if it always matches
             explanation  see `cluster.language.Explanation.to_json`; None if the filter always matches
             permission   what the subscriber's user `receives`, and whether that `holds`; None if unrestricted
-            delivery     a `code` and `detail` (see `cluster/verdict.py`); None without `publisher`
+            delivery     a `code` and `detail` (see `cluster/language/why.py`); None without `publisher`
         """
         who: Document = {"client_id": client_id, "number": number}
         if client_id is None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from actors.launch import prepare_environment
-from actors.logs import stop_logging
+from actors.process.logs import stop_logging
 from bench.common import environment
 from bench.common.servers import PostgresServer, s3_server
 from tests.support.outside import needs_programs

@@ -1,6 +1,6 @@
 """Checks imports: they point one way, state machines do no I/O, and the client has few dependencies.
 
-FLOORS assigns each component ("room") to a layer ("floor"). A component is a top-level package or module of `cluster/`,
+LAYERS assigns each component to a layer. A component is a top-level package or module of `cluster/`,
 or `autoscaler` or `actors`, and may import only from lower layers. Tests and benchmarks may import any layer.
 
     python -m tests.test_layering        prints each component's dependencies, layer by layer
@@ -23,25 +23,22 @@ from cluster.index.kernel.generate import sources
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
-FLOORS = (
+LAYERS = (
     ("errors", "messages"),
     ("helpers",),
-    ("wire", "past", "failure_policy", "health", "quota"),
-    ("language", "reading_time", "devices", "payloads"),
-    ("folding", "mutes"),
+    ("wire", "health"),
+    ("language", "payloads"),
+    ("rules",),
     ("conditions", "interest"),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
     ("users", "readings", "uplink"),
     ("ngsi", "links", "connection_point", "access_point", "matcher", "exit_point", "coordinator"),
-    ("role", "output", "sdk", "cluster"),
-    ("fence", "testing", "spark"),
+    ("membership", "output", "sdk", "cluster"),
+    ("testing", "spark"),
     ("autoscaler",),
     ("actors",),
 )
 """The components of each layer, lowest layer first. `cluster` stands for `cluster/__init__.py`, the public API."""
-
-PARTS = {"verdict": "admin", "pipeline_status": "health"}
-"""Top-level modules of `cluster/` that count as part of another component."""
 
 EDGES = (
     "cluster.helpers.files",
@@ -95,12 +92,12 @@ ALLOWED = {
     ("cluster.config.loading", "pathlib"): "load_config resolves paths, for those who act",
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.helpers.duration", "datetime"): "a timedelta that it is given",
-    ("cluster.past", "datetime"): "it parses and prints the times that it is given",
+    ("cluster.language.replay_clauses", "datetime"): "it parses and prints the times that it is given",
     ("cluster.helpers.turns", "asyncio"): "it paces long work for the client and the servers",
     ("cluster.helpers.turns", "time"): "likewise",
     ("cluster.helpers.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",
     ("cluster.helpers.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
-    ("cluster.folding.spans", "datetime"): "the local calendar of a time that it is given",
+    ("cluster.rules.spans", "datetime"): "the local calendar of a time that it is given",
     ("cluster.ngsi.syntax", "datetime"): "it parses and prints the dates that it is given",
     ("cluster.users.document", "pathlib"): "read_users reads a file, for those who act",
     ("cluster.users.secrets", "datetime"): "the end of a secret, a moment that the file gives",
@@ -120,7 +117,7 @@ LIGHT_PARTS = (
     "cluster.wire.codec",
     "cluster.errors",
     "cluster.wire.frames",
-    "cluster.folding",
+    "cluster.rules",
     "cluster.conditions.definition",
     "cluster.language",
     "cluster.messages",
@@ -171,34 +168,35 @@ def imports(name: str, *, at_import: bool = False) -> tuple[str, ...]:
     return tuple(found)
 
 
-def room(name: str) -> str:
+def component(name: str) -> str:
     """Return the component that a module belongs to."""
     parts = name.split(".")
-    own = parts[1] if parts[0] == "cluster" and len(parts) > 1 else parts[0]
-    return PARTS.get(own, own)
+    return parts[1] if parts[0] == "cluster" and len(parts) > 1 else parts[0]
 
 
-def rooms() -> dict[str, set[str]]:
+def components() -> dict[str, set[str]]:
     """Return the other components that each component imports from."""
-    found: dict[str, set[str]] = {room(name): set() for name in MODULES}
+    found: dict[str, set[str]] = {component(name): set() for name in MODULES}
     for name in MODULES:
-        found[room(name)] |= {room(target) for target in imports(name) if target in MODULES} - {room(name)}
+        found[component(name)] |= {component(target) for target in imports(name) if target in MODULES} - {
+            component(name)
+        }
     return found
 
 
 def drawn() -> str:
     """Return a text table of the components and their dependencies, lowest layer first."""
-    found = rooms()
-    order = [one for floor in FLOORS for one in floor]
+    found = components()
+    order = [one for layer in LAYERS for one in layer]
     width = max(map(len, order)) + 2
     return "\n\n".join(
-        "\n".join(f"{one:{width}}{', '.join(sorted(found[one], key=order.index)) or '-'}" for one in floor)
-        for floor in FLOORS
+        "\n".join(f"{one:{width}}{', '.join(sorted(found[one], key=order.index)) or '-'}" for one in layer)
+        for layer in LAYERS
     )
 
 
-def test_every_room_is_on_a_floor() -> None:
-    assert sorted(one for floor in FLOORS for one in floor) == sorted(rooms())
+def test_every_component_is_in_a_layer() -> None:
+    assert sorted(one for layer in LAYERS for one in layer) == sorted(components())
 
 
 def all_imports() -> list[tuple[str, str]]:
@@ -206,16 +204,18 @@ def all_imports() -> list[tuple[str, str]]:
     return [(name, target) for name in MODULES for target in imports(name)]
 
 
-def test_a_room_imports_from_lower_floors_alone() -> None:
-    level = {one: number for number, floor in enumerate(FLOORS) for one in floor}
-    between = [(name, target) for name, target in all_imports() if target in MODULES and room(target) != room(name)]
-    assert [(name, target) for name, target in between if level[room(target)] >= level[room(name)]] == []
+def test_a_component_imports_from_lower_layers_alone() -> None:
+    level = {one: number for number, layer in enumerate(LAYERS) for one in layer}
+    between = [
+        (name, target) for name, target in all_imports() if target in MODULES and component(target) != component(name)
+    ]
+    assert [(name, target) for name, target in between if level[component(target)] >= level[component(name)]] == []
 
 
 def test_the_walk_sees_imports() -> None:
     assert "cluster.messages" in set(imports("cluster.connection_point.machine"))
-    assert "cluster.matcher.machine" in set(imports("cluster.role"))
-    assert "cluster.matcher.machine" not in set(imports("cluster.role", at_import=True))
+    assert "cluster.matcher.machine" in set(imports("cluster.membership.member"))
+    assert "cluster.matcher.machine" not in set(imports("cluster.membership.member", at_import=True))
     assert len(MODULES) > 50
 
 
@@ -235,7 +235,7 @@ def test_actors_import_in_the_order_that_their_package_lists() -> None:
         for name, target in all_imports()
         if name in entry and target in entry and order.index(entry[target]) > order.index(entry[name])
     }
-    assert upwards == {("actors.supervision.active_coordinator", "actors.cluster_services")}
+    assert upwards == {("actors.supervision.active_coordinator", "actors.lifecycle.cluster_services")}
 
 
 def test_test_modules_share_helpers_through_support_modules() -> None:
@@ -390,7 +390,7 @@ def find_cycle(edges: dict[str, set[str]]) -> str:
 
 def test_the_map_shows_who_imports_from_whom() -> None:
     lines = [line.split(maxsplit=1) for line in drawn().splitlines() if line]
-    assert [name for name, _ in lines] == [one for floor in FLOORS for one in floor]
+    assert [name for name, _ in lines] == [one for layer in LAYERS for one in layer]
     assert dict(lines)["errors"] == "-"
     assert dict(lines)["wire"] == "errors, messages"
 

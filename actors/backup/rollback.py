@@ -26,8 +26,8 @@ from actors.storage.store_import import while_stopped
 from actors.storage.upgrade import COPY, OUTBOXES, RECORD, RETURNING, CopyRecord, delete_copy, state_files
 from actors.uplink import outbox_file
 from cluster.coordinator.stored_state import StoredState
-from cluster.folding.records import HEAD
 from cluster.helpers.files import sync_folder
+from cluster.rules.records import HEAD
 
 _LINEAGE = StoredState.__struct_fields__.index("lineage")
 

@@ -18,7 +18,7 @@ from actors.commands.condition import _ask, _attribute, _cell
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.text_table import table
+from actors.monitoring.text_table import table
 from cluster.errors import KittiwakeError
 
 note_option = click.option("--note", default="", metavar="TEXT", help="A note for your colleagues.")
@@ -165,7 +165,7 @@ def _request(config_path: str | None, name: str, **body: object) -> dict[str, An
     """Answer one of the console's requests in this process, so that the command needs no web server."""
     import asyncio
 
-    from actors.connecting import internal_client
+    from actors.clients.service_login import internal_client
     from actors.web.console.access import Caller
     from actors.web.console.alarms import AlarmsScreen
     from actors.web.console.watch import ClusterWatch

@@ -27,7 +27,7 @@ from actors.commands.analyse_options import (
     subscriptions_in,
 )
 from actors.commands.failures import CommandFailure, Interrupted
-from actors.extras import missing_extra
+from actors.process.extras import missing_extra
 from cluster.helpers.quantities import plural
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import click
 from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option
-from actors.status_text import change_of
+from actors.monitoring.status_text import change_of
 from cluster.messages.documents import OperationStatus
 
 if TYPE_CHECKING:

@@ -19,13 +19,13 @@ from actors.commands.failures import Interrupted
 from actors.commands.options import config_option
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, mqtt_line, page_lines
-from actors.logs import Info, announce, logging_to_stderr, report
 from actors.monitoring.machine_loss import loss_risks
-from actors.process_table import exists
+from actors.monitoring.status_text import copied_grid, grid_words, lost_members
+from actors.process.logs import Info, announce, logging_to_stderr, report
+from actors.process.process_table import exists
 from actors.startup.lean_ray import keep_ray_lean
 from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
-from actors.status_text import copied_grid, grid_words, lost_members
 from actors.storage.stored_users import local_users_warning, users_reader
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config, read_yaml
@@ -116,7 +116,7 @@ def up(
     kittiwake up --port 7500 --directory ~/second      a second cluster on this machine
     kittiwake up --config cluster.yaml
     """
-    from actors.reloading import ignoring_hangups
+    from actors.lifecycle.reloading import ignoring_hangups
 
     if replaces and fresh:
         raise click.UsageError("--replace keeps the cluster's state, and --fresh discards it: give only one")
@@ -156,7 +156,7 @@ def _site(config: Config, path: str | None) -> Site:
 
 def started_file(site: Site, path: str | None) -> ConfigFile:
     """Return the record of the configuration file for later reloads, and warn if the file is empty."""
-    from actors.reloading import describe_file
+    from actors.lifecycle.reloading import describe_file
 
     if path is not None and read_yaml(path) is None:
         report(f"{path} is empty, so the cluster has the default settings")
@@ -235,8 +235,8 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.launch import launch
+    from actors.lifecycle.reloading import reloading
     from actors.pipeline.supervisor import supervised_pipeline
-    from actors.reloading import reloading
     from actors.sinks.supervisor import starting_sinks
     from actors.web.addresses import address_lines
     from actors.web.child import web_child
@@ -273,8 +273,8 @@ async def _up_detached(
     site: Site, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile, replaces: bool
 ) -> None:
     from actors.commands.config_warnings import start_warnings
-    from actors.detached import start_or_attach
-    from actors.reloading import reloading
+    from actors.lifecycle.detached import start_or_attach
+    from actors.lifecycle.reloading import reloading
     from actors.web.addresses import address_lines
     from actors.web.listening import check_files
 

@@ -10,7 +10,7 @@ import click
 from actors.commands.choosing import chosen_config
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.text_table import table
+from actors.monitoring.text_table import table
 
 
 @click.command(short_help="Show the subscriptions that match most often.")
@@ -30,7 +30,7 @@ def busiest(top: int, config_path: str | None, as_json: bool) -> None:
     config = chosen_config(config_path)
 
     async def ask(_: Any) -> dict[str, Any]:
-        from actors.admin_client import open_admin
+        from actors.clients.admin_client import open_admin
 
         return await open_admin(config).busiest(top)
 

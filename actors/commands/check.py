@@ -15,9 +15,6 @@ from actors.commands.filter_argument import expand_area_files
 from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import show_troubles
 from cluster.errors import FilterError, RejectedError
-from cluster.folding.hints import subscription_hints
-from cluster.folding.needs import fit_with_rule
-from cluster.folding.subscription import read_subscription
 from cluster.helpers.quantities import plural
 from cluster.helpers.timestamps import ORDERS, Order
 from cluster.language import Filter
@@ -27,6 +24,9 @@ from cluster.language.covering import covers
 from cluster.language.fitting import Fit, Seen, fit_of
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.source import Publication
+from cluster.rules.hints import subscription_hints
+from cluster.rules.needs import fit_with_rule
+from cluster.rules.subscription import read_subscription
 
 
 @click.command(short_help="Check a filter or rule, and try it on a file.")

@@ -202,7 +202,7 @@ def _detached_url(config: Config) -> str:
     """Return the advertised URL, or else the current addresses of the connection points, which can move."""
     import asyncio
 
-    from actors.admin_client import read_status
+    from actors.clients.admin_client import read_status
 
     if config.client_port.advertise is not None:
         return configured_url(config)

@@ -14,9 +14,9 @@ from actors.commands.choosing import chosen_config
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.text_table import table
+from actors.monitoring.text_table import table
 from cluster.errors import KittiwakeError
-from cluster.folding.hints import subscription_hints
+from cluster.rules.hints import subscription_hints
 from cluster.wire.results import PLACES, SEVERITIES
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def _ask(config_path: str | None, request: Callable[[Admin], Awaitable[T]]) -> T
     config = chosen_config(config_path)
 
     async def ask(_: Any) -> T:
-        from actors.admin_client import open_admin
+        from actors.clients.admin_client import open_admin
 
         return await request(open_admin(config))
 

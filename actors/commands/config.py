@@ -12,7 +12,7 @@ import click
 
 from actors.commands.choosing import given_config
 from actors.commands.failures import CommandFailure
-from actors.text_table import table
+from actors.monitoring.text_table import table
 
 HERE = Path(__file__).resolve()
 PLACES = (HERE.parents[2] / "configs", HERE.parents[2] / "kittiwake" / "configs")
@@ -87,8 +87,8 @@ def check(file: str | None, reads_store: bool) -> None:
     from actors.commands.restart_notes import restart_notes
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
+    from actors.lifecycle.reloading import check_files
     from actors.pipeline.checking import check_derived
-    from actors.reloading import check_files
     from actors.storage.users_file import UsersFile, users_warnings
     from cluster.config import load_config, read_yaml
     from cluster.readings.devices import with_devices

@@ -9,15 +9,15 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from actors.admin_client import open_admin
-from actors.extras import missing_extra
+from actors.clients.admin_client import open_admin
+from actors.process.extras import missing_extra
 from cluster.config import ClientLimits, Config
 from cluster.config.sections import SESSION_BYTES
 from cluster.errors import KittiwakeError
-from cluster.folding.hints import subscription_hints
-from cluster.health import MEMORY, MEMORY_ADVICE, OPEN_FILES_ADVICE
+from cluster.health.verdict import MEMORY, MEMORY_ADVICE, OPEN_FILES_ADVICE
 from cluster.helpers.quantities import size_text
 from cluster.helpers.resources import usable_memory
+from cluster.rules.hints import subscription_hints
 from cluster.uplink.privacy.settings import ALL, NONE
 
 if TYPE_CHECKING:

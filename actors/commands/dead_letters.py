@@ -5,11 +5,11 @@ from __future__ import annotations
 import click
 import msgspec
 
+from actors.clients.dead_letters import letters_of, obstacles_in, resend_letters
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option
 from actors.commands.running import run
-from actors.dead_letters import letters_of, obstacles_in, resend_letters
 from cluster.helpers.quantities import plural
 from cluster.wire.content import take_content
 
@@ -70,7 +70,7 @@ def resend(client: str, config_path: str | None) -> None:
     \b
     kittiwake dead-letters resend chat
     """
-    from actors.admin_client import open_admin
+    from actors.clients.admin_client import open_admin
 
     config = chosen_config(config_path)
     lines = list(letters_of(config, None, client))

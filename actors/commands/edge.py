@@ -19,11 +19,11 @@ from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.logs import Info, announce, logging_to_stderr, report
+from actors.process.logs import Info, announce, logging_to_stderr, report
 from actors.runtime.garbage import tune_collector
 from actors.startup.run_files import listed_directories, running, running_at
 from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
-from cluster.health import Fault, faults_in, faults_of, verdict_lines
+from cluster.health.verdict import Fault, faults_in, faults_of, verdict_lines
 from cluster.helpers.quantities import plural
 from cluster.uplink.settings import BrokerSettings
 
@@ -103,7 +103,7 @@ def run_edge(
     from actors.commands.broker import list_as_starting, placed, started_file
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
-    from actors.reloading import ignoring_hangups
+    from actors.lifecycle.reloading import ignoring_hangups
 
     if file is not None and config_path is not None:
         raise click.UsageError("FILE and --config both name the configuration: give only one")
@@ -131,8 +131,8 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
+    from actors.lifecycle.reloading import reloading
     from actors.pipeline.supervisor import supervised_pipeline
-    from actors.reloading import reloading
     from actors.sinks.supervisor import running_sinks
 
     config = site.config
@@ -169,7 +169,7 @@ def _uplink_directory(config_path: str | None) -> Path:
 
 
 def _pipeline_faults(directory: Path) -> list[Fault]:
-    from actors.admin_client import read_status
+    from actors.clients.admin_client import read_status
 
     broker = running_at(directory.absolute())
     if broker is None or broker.config.pipeline is None:

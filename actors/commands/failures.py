@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import click
 
-from actors.extras import EXTRA_OF, missing_extra
+from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 
 _NOT_IN_EDGE = ("cryptography", "ray", "pyarrow", "pyroaring")

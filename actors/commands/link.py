@@ -17,13 +17,13 @@ from actors.commands.edge import RunsByDefault, max_cut_option, print_readings, 
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import json_option
 from actors.commands.running import run
-from actors.logs import Info, logging_to_stderr, report
 from actors.monitoring.exporter import Exporter
+from actors.process.logs import Info, logging_to_stderr, report
 from cluster.config import Config, load_config
 from cluster.config.logs import LogSettings
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import FilterError
-from cluster.health import faults_of, verdict_lines
+from cluster.health.verdict import faults_of, verdict_lines
 from cluster.language import Filter, parse
 from cluster.links.directions import LinkOptions
 from cluster.readings.devices import with_devices
@@ -162,8 +162,8 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
 
 
 async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
+    from actors.clients.service_load import reporting_load
     from actors.links.running import running_link
-    from actors.service_load import reporting_load
 
     async with contextlib.AsyncExitStack() as stack:
         running = await stack.enter_async_context(running_link(settings, report))

@@ -11,7 +11,7 @@ from actors.commands.choosing import chosen_config
 from actors.commands.failures import Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
-from actors.logs import Info, logging_to_stderr, report
+from actors.process.logs import Info, logging_to_stderr, report
 
 
 @click.command(short_help="Serve the FIWARE NGSI-v2 API.")
@@ -39,9 +39,9 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
     kittiwake ngsi
     kittiwake ngsi --allow http://localhost:8668/v2/notify
     """
+    from actors.clients.service_load import reporting_load
     from actors.listener.open_files import allow_open_files
     from actors.ngsi.server import serving
-    from actors.service_load import reporting_load
 
     config = chosen_config(config_path)
     settings = replace(config.ngsi, endpoints=[*config.ngsi.endpoints, *allow])

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from actors.status_text import change_of, phases, reason_of
-from actors.text_table import table
+from actors.monitoring.status_text import change_of, phases, reason_of
+from actors.monitoring.text_table import table
 from cluster.helpers.quantities import duration_text, plural, size_text
 from cluster.messages.documents import Document, OperationStatus
 

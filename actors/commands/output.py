@@ -18,8 +18,8 @@ from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, show_filter_error
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option
+from actors.monitoring.text_table import table
 from actors.storage.database import StoreUnavailable
-from actors.text_table import table
 from cluster.config import Config, StoreSettings
 from cluster.errors import ConfigError, FilterError
 from cluster.helpers.quantities import plural, size_text
@@ -199,9 +199,9 @@ def tail(
 ) -> None:
     """Print the last rows of each slot as JSON lines. Rows that a stopped cluster left unsealed are sealed first."""
     from cluster.language import parse
+    from cluster.language.replay_clauses import past_of, time_us
     from cluster.output.reader import log_on
     from cluster.output.subscribed import Selection
-    from cluster.past import past_of, time_us
 
     try:
         filter = None if text is None else parse(text)

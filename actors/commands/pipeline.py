@@ -15,13 +15,13 @@ from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.text_table import table
+from actors.monitoring.text_table import table
 from cluster.config import Config
 from cluster.config.pipeline import REJECTED_SUFFIX
 from cluster.errors import KittiwakeError
-from cluster.health import faults_of, pipeline_flows, verdict_lines
+from cluster.health.pipeline_status import PipelineReport, TableStatus
+from cluster.health.verdict import faults_of, pipeline_flows, verdict_lines
 from cluster.helpers.quantities import duration_text
-from cluster.pipeline_status import PipelineReport, TableStatus
 
 POLL_S = 1.0
 FAILING_S = 10.0
@@ -41,7 +41,7 @@ def pipeline() -> None:
 
 def _reported(config: Config) -> PipelineReport | None:
     """Return the report that the running cluster has of its pipeline, if any."""
-    from actors.admin_client import read_status
+    from actors.clients.admin_client import read_status
 
     try:
         return msgspec.convert(run(lambda _: read_status(config)).get("pipeline"), PipelineReport | None)
@@ -59,9 +59,9 @@ def run_pipeline(config_path: str | None) -> None:
     \b
     kittiwake pipeline run --config cluster.yaml
     """
-    from actors.logs import Info, logging_to_stderr, report
     from actors.pipeline.places import settings_of
     from actors.pipeline.supervisor import pipeline_process, run_until_cancelled
+    from actors.process.logs import Info, logging_to_stderr, report
 
     config = chosen_config(config_path)
     settings = settings_of(config)

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from actors.commands.options import json_option
-from actors.text_table import aligned
+from actors.monitoring.text_table import aligned
 from cluster.helpers.quantities import plural
 
 

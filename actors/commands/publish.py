@@ -13,12 +13,12 @@ from typing import IO, cast
 
 import click
 
+from actors.clients.publishing import publish_all
 from actors.commands.connecting import connected
 from actors.commands.duration import DurationType
 from actors.commands.failures import Interrupted
 from actors.commands.options import ClientOptions, acknowledge_option, client_options
 from actors.commands.running import run
-from actors.publishing import publish_all
 from cluster.client import Acknowledge, Client
 from cluster.errors import RejectedError
 from cluster.helpers.quantities import plural

@@ -9,7 +9,7 @@ import click
 from actors.commands.failures import Interrupted
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
-from actors.text_table import table
+from actors.monitoring.text_table import table
 from cluster.helpers.quantities import plural
 from cluster.messages.documents import Document
 

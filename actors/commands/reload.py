@@ -34,7 +34,7 @@ def reload(ctx: click.Context, config_path: str | None, as_json: bool) -> None:
     kittiwake reload
     kittiwake reload --config cluster.yaml
     """
-    from actors.reloading import reload_file
+    from actors.lifecycle.reloading import reload_file
 
     try:
         cluster = _cluster_of(config_path)

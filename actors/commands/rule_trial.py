@@ -12,11 +12,6 @@ import msgspec
 from actors.commands.failures import CommandFailure
 from cluster.config import FoldingSettings
 from cluster.errors import RefusedError
-from cluster.folding.keys import key_values
-from cluster.folding.lexer import SECOND
-from cluster.folding.query import Query
-from cluster.folding.rows import FoldBudget, FoldLimits, RuleResult
-from cluster.folding.trial import Trial
 from cluster.helpers.quantities import plural
 from cluster.helpers.timestamps import Order, iso_text
 from cluster.language import Filter
@@ -24,6 +19,11 @@ from cluster.language.context import Context
 from cluster.readings.ordering import by_time
 from cluster.readings.source import Publication, ReadingsError
 from cluster.readings.times import Times, spelled_as_in, survey_times
+from cluster.rules.keys import key_values
+from cluster.rules.lexer import SECOND
+from cluster.rules.parsed import Query
+from cluster.rules.rows import FoldBudget, FoldLimits, RuleResult
+from cluster.rules.trial import Trial
 
 PRINTABLE_US = 6 * 10**16
 """Timestamps are clamped to plus or minus this value for printing, because `datetime` has a limited range."""

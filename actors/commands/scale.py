@@ -15,7 +15,7 @@ from actors.commands.failures import Interrupted
 from actors.commands.operations import describe_history, describe_operation, describe_plan
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.status_text import changes
+from actors.monitoring.status_text import changes
 from cluster.config import OFFERED_STRATEGIES, STOP_SWAP_STOPS, STRATEGIES
 from cluster.messages.documents import Document
 
@@ -204,7 +204,7 @@ def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, T]]
     config = chosen_config(config_path)
 
     async def asked() -> T:
-        from actors.admin_client import open_admin
+        from actors.clients.admin_client import open_admin
 
         return await work(open_admin(config))
 

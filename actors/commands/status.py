@@ -19,17 +19,17 @@ from actors.commands.running import run
 from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
 from actors.monitoring.machine_loss import loss_risks
+from actors.monitoring.status_text import copied_grid, grid_words
+from actors.monitoring.text_table import table
 from actors.startup.addresses import client_addresses, member_addresses
-from actors.status_text import copied_grid, grid_words
 from actors.storage.stored_users import local_users_warning
-from actors.text_table import table
 from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.folding.skips import REASONS
-from cluster.health import broker_faults, faults_in, limit_findings, verdict_lines, warnings_in
+from cluster.health.verdict import broker_faults, faults_in, limit_findings, verdict_lines, warnings_in
 from cluster.helpers.quantities import duration_text, plural
 from cluster.messages.documents import ClusterStatus
+from cluster.rules.skips import REASONS
 
 ADDRESSES = 4
 """Maximum number of connection point addresses shown without -v."""
@@ -87,19 +87,19 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
 def _differences(config: Config, path: str | None) -> list[str]:
     if path is None:
         return []
-    from actors.reloading import difference_lines
+    from actors.lifecycle.reloading import difference_lines
 
     return run(lambda _: difference_lines(config, path))
 
 
 async def _read(config: Config) -> ClusterStatus:
-    from actors.admin_client import read_status
+    from actors.clients.admin_client import read_status
 
     return await read_status(config)
 
 
 async def _snapshot(config: Config) -> TopView:
-    from actors.admin_client import open_admin
+    from actors.clients.admin_client import open_admin
 
     return await snapshot(open_admin(config))
 

@@ -20,9 +20,9 @@ from actors.commands.options import ClientOptions, client_options
 from actors.commands.running import run
 from cluster.client.filters import filter_text, has_past, without_start
 from cluster.errors import FilterError, KittiwakeError, PolicyError
-from cluster.folding.subscription import read_subscription
 from cluster.language.context import Context, names_in
 from cluster.language.queue_policy import policy_of
+from cluster.rules.subscription import read_subscription
 from cluster.wire.frames import PASSIVE
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal
 
-from actors.status_text import (
+from actors.monitoring.status_text import (
     BUSY,
     OVERLOADED,
     change_of,

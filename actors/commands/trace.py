@@ -14,7 +14,7 @@ from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option
 from actors.commands.running import run
-from actors.logs import timestamp
+from actors.process.logs import timestamp
 from cluster.errors import KittiwakeError
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def trace(client_id: str, seconds: float | None, as_json: bool, config_path: str
     kittiwake trace truck-7
     kittiwake trace acme/dashboard --for 5m --json
     """
-    from actors.admin_client import open_admin
+    from actors.clients.admin_client import open_admin
 
     if not 1 <= len(client_id.encode(errors="replace")) <= 1000 or not client_id.isprintable():
         raise click.BadParameter("expected 1 to 1,000 bytes of printable text", param_hint="CLIENT_ID")

@@ -12,7 +12,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from actors.admin_client import admin_of, open_admin
+from actors.clients.admin_client import admin_of, open_admin
 from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.startup.run_files import running

@@ -15,7 +15,6 @@ from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import FilterError, NotPermittedError, RejectedError
-from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, tree_of_normal
 from cluster.language.counterexample import counterexample
 from cluster.language.limits import WIDEST_LIMITS
@@ -23,6 +22,7 @@ from cluster.language.normal import conjunctions_naming
 from cluster.language.printer import text_of
 from cluster.language.tree import attributes_of
 from cluster.messages import Definition
+from cluster.rules.subscription import read_subscription
 from cluster.users.document import User, UsersDocument
 from cluster.users.permission import Permission, permission_in
 from cluster.users.result_grants import asked_names

@@ -10,8 +10,8 @@ import msgspec
 
 from actors.commands.running import run
 from actors.commands.user_change import admin_for, users_of
+from actors.monitoring.text_table import table
 from actors.storage.stored_users import users_reader
-from actors.text_table import table
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import User

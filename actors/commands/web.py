@@ -41,8 +41,8 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
     kittiwake web --port 8080
     kittiwake web --url kittiwakes://broker.example --config portal.yaml
     """
-    from actors.connecting import local_client, remote_client
-    from actors.service_load import reporting_load
+    from actors.clients.service_load import reporting_load
+    from actors.clients.service_login import local_client, remote_client
     from actors.web.addresses import address_lines
     from actors.web.files import PageFiles
     from actors.web.listening import check_files, listen, page_url, with_api_devices

@@ -15,11 +15,11 @@ from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.errors import FilterError, KittiwakeError, RejectedError
-from cluster.folding.subscription import read_subscription
 from cluster.language import Explanation
 from cluster.language.context import Context
 from cluster.messages.documents import DeliveryStatus, Document, SubscriberFacts, SubscriptionFacts, WhyAnswer
 from cluster.readings.envelope import GivenPublication, read_publication
+from cluster.rules.subscription import read_subscription
 
 LINES = 200
 """Maximum number of explanation lines printed. A large filter can expand to thousands of predicates."""

@@ -26,14 +26,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from actors.clients.publishing import Refused, publish_all
 from actors.demo import city as demo_city
 from actors.demo.growth import EAGER, Growth
 from actors.demo.oracle import Oracle, Source
 from actors.demo.tally import DeliveryComparison, DeliveryTally, verify
-from actors.publishing import Refused, publish_all
+from actors.monitoring.status_text import lost_members
+from actors.monitoring.text_table import aligned
 from actors.startup.run_files import running_at
-from actors.status_text import lost_members
-from actors.text_table import aligned
 from cluster.config import ClientPort, Config, StoreSettings, Timing, load_config
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from actors.admin_client import admin_of
+from actors.clients.admin_client import admin_of
 from actors.edge.supervisor import LoopSupervisor
 from actors.runtime.shell import Shell
 from actors.runtime.start import close_clients, start_coordinator

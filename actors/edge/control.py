@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from actors.startup.run_files import RUN_FILE, RunFile
 from cluster.errors import KittiwakeError
-from cluster.health import Flow
+from cluster.health.verdict import Flow
 from cluster.uplink.health import uplink_flow
 from cluster.uplink.reading import Reading
 from cluster.uplink.status import UplinkStatus, status_lines

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from actors.admin_client import admin_of
-from actors.connecting import local_connector
+from actors.clients.admin_client import admin_of
+from actors.clients.service_login import local_connector
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.edge.settings import EdgeSettings
 from actors.startup.run_files import read_run_file

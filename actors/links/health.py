@@ -10,7 +10,7 @@ import msgspec
 from actors.edge.control import SOCKET_FILE, NoUplink, uplink_report
 from actors.startup.run_files import links
 from cluster.errors import KittiwakeError
-from cluster.health import Flow, faults_in, faults_of
+from cluster.health.verdict import Flow, faults_in, faults_of
 from cluster.messages.documents import ClusterStatus
 
 

@@ -22,7 +22,7 @@ from actors.uplink import outbox_file
 from actors.uplink.connection import log, uptime_us
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
-from cluster.health import faults_of
+from cluster.health.verdict import faults_of
 from cluster.links.directions import Direction, Link, LinkOptions
 from cluster.metrics.health import health_series
 from cluster.metrics.series import Series

@@ -16,4 +16,5 @@ certificate_files  loads and reloads the server certificate
 gathering          batches small messages from many clients
 polling            reads the sockets of mostly idle devices once per batch
 open_files         raises the open-file limit
+pausable           read-side backpressure for asyncio protocols
 """

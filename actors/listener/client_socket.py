@@ -8,8 +8,8 @@ import socket
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from actors.listener.pausable import Pausable
 from actors.listener.socket_passing import PassedSocket
-from actors.pausable import Pausable
 from cluster.wire.codec import ALPN, encode_frame
 from cluster.wire.frames import Bye
 from cluster.wire.proxy_header import ProxyHeader

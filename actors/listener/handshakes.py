@@ -17,8 +17,8 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol
 
-from actors.background import give_way
 from actors.listener.certificate_files import CertificateFiles
+from actors.process.priority import give_way
 
 HELLO_S, ANSWER_S = 5.0, 30.0
 """Timeouts for a client's first TLS handshake message, and for each later one.

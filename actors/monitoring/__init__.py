@@ -1,1 +1,1 @@
-"""Prometheus endpoints, their service discovery, and the check whether a machine may be lost."""
+"""Prometheus endpoints and their discovery, the status as text, and the check whether a machine may be lost."""

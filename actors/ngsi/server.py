@@ -13,7 +13,7 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from actors.connecting import internal_client
+from actors.clients.service_login import internal_client
 from actors.ngsi import entity_routes, subscription_routes
 from actors.ngsi.entities import Entities
 from actors.ngsi.request import Call, Route, json_response
@@ -31,8 +31,8 @@ from cluster.client import Client
 from cluster.client.address import join_address
 from cluster.config import Config
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
+from cluster.helpers.quota import Quota
 from cluster.ngsi.errors import NgsiError
-from cluster.quota import Quota
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import Gate
 

@@ -15,11 +15,11 @@ import time
 
 import msgspec
 
-from actors.admin_client import open_admin
-from actors.child_process import exit_if_hung, open_stdin
-from actors.logs import start_logging, write_summaries
+from actors.clients.admin_client import open_admin
 from actors.pipeline.exporter import Exporter
 from actors.pipeline.loader import Loader
+from actors.process.child_process import exit_if_hung, open_stdin
+from actors.process.logs import start_logging, write_summaries
 from actors.supervision.lock_succession import TAKE_S, CoordinatorLock
 from cluster.config import Config
 from cluster.config.changes import PIPELINE_TABLES, with_changes

@@ -15,8 +15,8 @@ from typing import Literal
 from actors.pipeline.loader import RETRY_S, describe
 from cluster.config import Config
 from cluster.config.pipeline import aggregate_name
-from cluster.failure_policy import FailurePolicy
-from cluster.pipeline_status import ExportStatus
+from cluster.health.pipeline_status import ExportStatus
+from cluster.helpers.failure_policy import FailurePolicy
 
 CHECK_S = 30.0
 """Interval between exports without new rows, which repair a database that was restored from a backup."""

@@ -9,12 +9,12 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from actors.extras import EXTRA_OF, missing_extra
 from actors.pipeline.places import log_of, s3_keys, settings_of, table_statuses
+from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.failure_policy import FailurePolicy
-from cluster.pipeline_status import PipelineReport, TableStatus
+from cluster.health.pipeline_status import PipelineReport, TableStatus
+from cluster.helpers.failure_policy import FailurePolicy
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from cluster.config import Config
 from cluster.config.pipeline import PipelineSettings
 from cluster.errors import ConfigError
-from cluster.pipeline_status import TableStatus
+from cluster.health.pipeline_status import TableStatus
 
 if TYPE_CHECKING:
     from cluster.output.reader import Log

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from actors.child_process import ChildProcess
+from actors.process.child_process import ChildProcess
 from cluster.config import Config
 
 NICENESS = 5

@@ -7,7 +7,7 @@ garbage         keeps the pauses of the garbage collector short
 start           opens the ports and files of a slice or the coordinator, and creates its shell
 host            runs several slices on one event loop
 lanes           the acknowledged links to peers, with reconnection
-handover        passes messages by reference between the slices of one event loop
+local_lanes     passes messages by reference between the slices of one event loop
 following       keeps slices attached to a coordinator that moves
 confirming      requests the confirmations for a connection point's fence
 probes          checks whether another machine is reachable

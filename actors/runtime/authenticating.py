@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from actors.background import give_way
+from actors.process.priority import give_way
 from cluster.helpers.resources import usable_cores, usable_memory
 from cluster.messages import Authenticated
 from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, read_answer

@@ -1,4 +1,4 @@
-"""Requests the confirmations that keep a connection point's fence (`cluster/fence.py`) open."""
+"""Requests the confirmations that keep a connection point's fence (`cluster/membership/fence.py`) open."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from actors.runtime.probes import probe
 from actors.runtime.shell import Shell
 from actors.storage.database import StoreError, StoreUnavailable
 from cluster.config import Config
-from cluster.fence import CONFIRM_MS, Fence
-from cluster.role import Role
+from cluster.membership.fence import CONFIRM_MS, Fence
+from cluster.membership.member import Role
 
 
 def _now_ms() -> int:

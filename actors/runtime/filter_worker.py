@@ -18,7 +18,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from actors.background import give_way
+from actors.process.priority import give_way
 from cluster.messages import FilterParsed
 
 NICENESS = 10

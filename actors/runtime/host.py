@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from actors.runtime.handover import Handover
+from actors.runtime.local_lanes import Handover
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_role
 from cluster.config import Config

@@ -3,7 +3,7 @@
 Received messages are dispatched one at a time, for at most `turn_ns` per event loop iteration (a turn). The remaining
 messages wait for later turns, and their sockets are paused until then.
 
-A peer on the same event loop gets a direct link instead of a lane (`handover.py`).
+A peer on the same event loop gets a direct link instead of a lane (`local_lanes.py`).
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from actors.runtime.handover import DirectLink, Handover, Inbox
 from actors.runtime.lane_sockets import LaneSockets
+from actors.runtime.local_lanes import DirectLink, Handover, Inbox
 from actors.runtime.transport import Identity, LaneProtocol
 from cluster.config import LaneSettings
 from cluster.messages import (

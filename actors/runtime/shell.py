@@ -30,9 +30,9 @@ from actors.listener.clients import Clients
 from actors.runtime.busy_time import busy_time
 from actors.runtime.filter_worker import FilterWorker
 from actors.runtime.garbage import collect_while_idle
-from actors.runtime.handover import Handover
 from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
+from actors.runtime.local_lanes import Handover
 from actors.runtime.main_thread import AWAKE_S, main_thread
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor

@@ -25,9 +25,9 @@ from actors.listener.open_files import fit_to_open_files, possible_connections
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
 from actors.runtime.following import CoordinatorFollower
-from actors.runtime.handover import Handover
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
+from actors.runtime.local_lanes import Handover
 from actors.runtime.node import process_core_wait_ms
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
@@ -44,6 +44,7 @@ from cluster.coordinator.records import State
 from cluster.coordinator.watcher import STALL_MS
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory
+from cluster.membership.member import Machine, Role, make_machine
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
@@ -69,7 +70,6 @@ from cluster.messages import (
 from cluster.metrics.health import health_series
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
-from cluster.role import Machine, Role, make_machine
 from cluster.users.secrets import internal_secret, stored_secret
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from actors.pausable import Pausable
+from actors.listener.pausable import Pausable
 from cluster.errors import CodecError
 from cluster.messages import Peer
 from cluster.wire.codec import FrameReader, decode

@@ -12,7 +12,7 @@ import logging
 import os
 import signal
 
-from actors.child_process import exit_if_hung, open_stdin
+from actors.process.child_process import exit_if_hung, open_stdin
 
 REPORT_S = 1.0
 STARTING_REPORT_S = 0.1
@@ -21,9 +21,9 @@ STARTING_REPORT_S = 0.1
 async def _serve() -> None:
     import msgspec
 
-    from actors.admin_client import open_admin
-    from actors.logs import start_logging
-    from actors.service_load import reporting_load
+    from actors.clients.admin_client import open_admin
+    from actors.clients.service_load import reporting_load
+    from actors.process.logs import start_logging
     from actors.sinks.sink import SinkRunner
     from cluster.admin import Admin
     from cluster.config import Config

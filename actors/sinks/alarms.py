@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from actors.admin_client import open_admin
+from actors.clients.admin_client import open_admin
 from cluster.admin import Admin
 from cluster.client import Client, Notification
 from cluster.conditions.recipients import parse_sink_filter

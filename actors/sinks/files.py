@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actors.secret_files import read_secret_file
+from actors.storage.secret_files import read_secret_file
 from cluster.config.paths import with_resolved_files
 from cluster.config.pipeline import PipelinePostgres
 from cluster.config.sinks import AppriseSink, PostgresSink, Sink, WebhookSink

@@ -14,7 +14,7 @@ import msgspec
 
 from cluster.client import Notification
 from cluster.helpers.timestamps import iso_text
-from cluster.reading_time import reading_time_s
+from cluster.payloads.reading_time import reading_time_s
 from cluster.wire.results import NAME_ATTRIBUTE, NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE
 
 TEXT_BYTES = 4000

@@ -20,9 +20,9 @@ import msgspec
 from actors.sinks.alarms import STARTS, AlarmSource, alarm_of
 from actors.sinks.consumer import SKIPPED, Consumer, Destination
 from cluster.client import Notification
+from cluster.conditions.mutes import CACHED_S, HeldAlarm, Mute, MuteState
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
-from cluster.mutes import CACHED_S, HeldAlarm, Mute, MuteState
 from cluster.wire.results import STATE_NOTICES, fact_attributes
 
 POLL_S = 0.5

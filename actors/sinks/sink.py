@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from actors.connecting import internal_client, local_client
-from actors.extras import EXTRA_OF
+from actors.clients.service_login import internal_client, local_client
+from actors.process.extras import EXTRA_OF
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
 from actors.sinks.files import read_setting
@@ -28,8 +28,8 @@ from cluster.config import Config
 from cluster.config.sinks import OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.coordinator.sinks import sink_signature
 from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedError, SessionError
-from cluster.folding.spans import zone_named
-from cluster.past import NOW, Past, split_past, with_past
+from cluster.language.replay_clauses import NOW, Past, split_past, with_past
+from cluster.rules.spans import zone_named
 from cluster.users.names import INTERNAL_USER, prefix_of
 
 if TYPE_CHECKING:

@@ -19,9 +19,9 @@ from typing import Any
 
 import msgspec
 
-from actors.admin_client import admin_of
-from actors.child_process import ChildProcess
-from actors.logs import Info
+from actors.clients.admin_client import admin_of
+from actors.process.child_process import ChildProcess
+from actors.process.logs import Info
 from actors.sinks.sink import client_id_of
 from actors.startup.run_files import RunFile, read_run_file
 from actors.startup.run_record import locate
@@ -32,7 +32,7 @@ from cluster.config.changes import with_changes
 from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
-from cluster.health import PUSH_SINK
+from cluster.health.verdict import PUSH_SINK
 from cluster.users.names import INTERNAL_USER
 
 RELOADED = "sinks.json"

@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from actors.process_table import Listener, listeners, with_descendants
+from actors.process.process_table import Listener, listeners, with_descendants
 from actors.startup import interrupting
 from cluster.errors import KittiwakeError
 from cluster.helpers.loopback import is_loopback

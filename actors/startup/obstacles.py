@@ -19,7 +19,7 @@ from pathlib import Path
 
 from actors.listener.acceptor import addresses_of
 from actors.listener.certificate_files import TlsOptions, read_certificate
-from actors.process_table import command_of, listeners, parents
+from actors.process.process_table import command_of, listeners, parents
 from actors.runtime.lane_sockets import lane_context
 from actors.startup.run_files import is_process, read_run_file, running
 from actors.storage.database import lock_left_at

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from actors.logs import Info
+from actors.process.logs import Info
 
 PATIENCE_S = 2.0
 """A step is reported once it has taken this long."""

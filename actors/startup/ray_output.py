@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from actors.logs import forward
+from actors.process.logs import forward
 from actors.startup.worker_logs import WorkerLogs
 from actors.supervision.supervisor import deaths
 

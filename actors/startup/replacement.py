@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from actors.release import RELEASE
+from actors.process.release import RELEASE
 from actors.runtime.probes import probe
 from actors.storage.postgres_coordinator import PostgresCoordinatorStore
 from actors.supervision.node_watch import LIST_S

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from actors.process_table import started_at
+from actors.process.process_table import started_at
 from cluster.config import Config, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import replace_file

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from actors.process_table import started_at
+from actors.process.process_table import started_at
 from actors.startup.run_files import links, running
 
 

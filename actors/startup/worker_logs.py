@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.process_table import exists
+from actors.process.process_table import exists
 
 POLL_S = 0.5
 SCAN_POLLS = 10

@@ -21,7 +21,7 @@ from actors.storage.commit_records import CommitRecord, open_record, read_record
 from actors.storage.damage import report_damage, set_aside, withdraw_reports
 from actors.storage.database import HEADER_BYTES, StoreError, connect, open_database, store_errors, transaction
 from actors.storage.full_disk import is_disk_full
-from cluster.health import RECOVERED
+from cluster.health.verdict import RECOVERED
 from cluster.helpers.files import stamp_of, sync_folder
 
 WATCH_S, RETRY_S = 1.0, 30.0

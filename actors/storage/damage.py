@@ -16,7 +16,7 @@ import zlib
 from pathlib import Path
 
 from actors.storage.commit_records import delete_records, read_record, record_content, record_path, recorded_files
-from cluster.health import OUTBOX_RECENT_S, Fault, damage_fault
+from cluster.health.verdict import OUTBOX_RECENT_S, Fault, damage_fault
 from cluster.helpers.files import stamp_of, sync_folder
 
 _MARK = ".damaged-"

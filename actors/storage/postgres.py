@@ -18,10 +18,10 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from actors.secret_files import read_secret_file
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_connection import Statement as Statement
+from actors.storage.secret_files import read_secret_file
 from cluster.config import Config
 from cluster.errors import ConfigError, newer_format
 

@@ -24,9 +24,9 @@ from cluster.conditions.parts import NUMBERS_APART, part_of
 from cluster.connection_point.durable.losses import DAMAGED
 from cluster.connection_point.durable.state import decode_state
 from cluster.connection_point.journal import ASIDE
-from cluster.folding.records import HEAD
-from cluster.folding.saved_state import FoldState
 from cluster.messages.ids import SESSION_MASK
+from cluster.rules.records import HEAD
+from cluster.rules.saved_state import FoldState
 from cluster.wire.results import PUBLISHER_PREFIX
 
 NAMED = 10

@@ -25,9 +25,9 @@ from actors.storage.locks import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.folding.hints import filter_hints
 from cluster.helpers.files import Stamp, replace_file, stamp_of
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
+from cluster.rules.hints import filter_hints
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
 from cluster.users.permission import attribute_warnings, role_warnings

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
-from actors.release import RELEASE
+from actors.process.release import RELEASE
 from actors.runtime.following import announce
 from actors.runtime.shell import Shell
 from actors.runtime.start import close_clients, start_coordinator
@@ -35,7 +35,7 @@ from cluster.helpers.resources import usable_cores, usable_memory
 from cluster.messages import Peer
 
 if TYPE_CHECKING:
-    from actors.cluster_services import ClusterServices
+    from actors.lifecycle.cluster_services import ClusterServices
     from actors.supervision.autoscaling import Autoscaling
     from actors.supervision.growing import Growth
 
@@ -163,7 +163,7 @@ class ActiveCoordinator:
             self._spares.begin()
         self._run(self._succession.keep_standby(self._standby_actors()))
         if settings.store.url is not None:
-            from actors.cluster_services import ClusterServices
+            from actors.lifecycle.cluster_services import ClusterServices
 
             environment = self._machine.environment
             self._services = ClusterServices(

@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
-from actors.logs import start_logging
-from actors.release import RELEASE, check_release
+from actors.process.logs import start_logging
+from actors.process.release import RELEASE, check_release
 from actors.storage.lease import Candidate
 from actors.supervision.lock_succession import LockSuccession
 from actors.supervision.processes import (
@@ -116,7 +116,7 @@ class CoordinatorActor:
     async def prepare(self) -> None:
         """Load everything that `start` needs in a detached cluster."""
         check_release(self._release)
-        services = await asyncio.to_thread(importlib.import_module, "actors.cluster_services")
+        services = await asyncio.to_thread(importlib.import_module, "actors.lifecycle.cluster_services")
         await asyncio.to_thread(services.preload, self._settings)
         await self._prepare()
 

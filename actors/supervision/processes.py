@@ -15,7 +15,7 @@ from typing import Any
 
 import ray
 
-from actors.logs import write_summaries
+from actors.process.logs import write_summaries
 from actors.runtime.garbage import tune_collector
 from cluster.config import Config
 from cluster.config.machines import processes_fitting

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from actors.logs import start_logging, write_summaries
-from actors.release import RELEASE, check_release
+from actors.process.logs import start_logging, write_summaries
+from actors.process.release import RELEASE, check_release
 from actors.supervision.processes import leave, node_address, prepare_process
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError

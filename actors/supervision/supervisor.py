@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from actors.process_table import command_of
+from actors.process.process_table import command_of
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.supervision.spare_pools import SparePools

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
-from actors.secret_files import read_secret_file
+from actors.storage.secret_files import read_secret_file
 from cluster.client.address import (
     TLS_SCHEME,
     Connector,

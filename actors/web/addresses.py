@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actors.connecting import has_secret, has_users, login_hint
+from actors.clients.service_login import has_secret, has_users, login_hint
 from actors.web.console.key import new_key, read_key
 from cluster.config import Config
 

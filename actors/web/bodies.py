@@ -11,8 +11,8 @@ import msgspec
 from aiohttp import web
 
 from actors.web.api.forms import BODY_BYTES, HttpError
+from cluster.helpers.quota import Quota
 from cluster.helpers.turns import in_turns
-from cluster.quota import Quota
 
 T = TypeVar("T")
 

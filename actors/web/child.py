@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 
-from actors.child_process import ChildProcess
+from actors.process.child_process import ChildProcess
 from actors.web.listening import listen, page_url, with_api_devices
 from cluster.config import Config
 from cluster.helpers.files import stamp_of

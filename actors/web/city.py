@@ -20,7 +20,7 @@ from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
 from actors.web.users import POLL_S, Visitor
-from cluster.quota import Quota
+from cluster.helpers.quota import Quota
 
 
 class MapView:

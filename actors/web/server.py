@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 
 from actors.listener.open_files import allow_open_files
-from actors.logs import start_logging
+from actors.process.logs import start_logging
 from actors.web import guard, visitors
 from actors.web.api import routes as api
 from actors.web.console import routes as console

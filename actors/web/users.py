@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
-from actors.admin_client import open_admin
+from actors.clients.admin_client import open_admin
 from actors.runtime.authenticating import ask_directory
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document

@@ -27,7 +27,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from actors.admin_client import admin_of
+from actors.clients.admin_client import admin_of
 from actors.edge.control import ask_uplink
 from actors.startup.run_files import running_at
 from bench.common.brokers import command_process

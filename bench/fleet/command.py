@@ -164,7 +164,7 @@ def start(
         sections["layers"] = {"connection_points": options.connection_points}
         if name == OWN:
             sections["timing"] = {}
-        if (checkout / "actors/runtime/handover.py").exists():  # a version without it always has separate processes
+        if (checkout / "actors/runtime/local_lanes.py").exists():  # a version without it always has separate processes
             sections["processes"] = {"placement": "separate"}
     return own_broker("edge" if options.edge else "up", directory, None, checkout, **sections)
 

@@ -30,7 +30,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final
 
-from actors.connecting import local_client
+from actors.clients.service_login import local_client
 from actors.edge.broker import single_process_broker
 from actors.ngsi import server as ngsi
 from actors.runtime.garbage import THRESHOLDS

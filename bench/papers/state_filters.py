@@ -13,12 +13,12 @@ from typing import Any
 
 from bench.papers.measuring import Reading
 from cluster.config import FoldingSettings
-from cluster.folding.lexer import SECOND
-from cluster.folding.rows import FoldBudget, FoldLimits
-from cluster.folding.subscription import read_subscription
-from cluster.folding.trial import Trial
 from cluster.language import parse
 from cluster.language.context import NO_CONTEXT
+from cluster.rules.lexer import SECOND
+from cluster.rules.rows import FoldBudget, FoldLimits
+from cluster.rules.subscription import read_subscription
+from cluster.rules.trial import Trial
 
 THRESHOLDS = (40, 100, 200)
 INTERVALS_H = (3, 10)

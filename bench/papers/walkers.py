@@ -11,10 +11,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from cluster.folding.keys import GridCell
 from cluster.interest.cards import SourceCard, encode_details
 from cluster.interest.selection import Selection
 from cluster.language import parse
+from cluster.rules.keys import GridCell
 
 GRID = GridCell("lat", "lon", 1000)
 CENTRE = 45.813, 15.978

@@ -27,8 +27,8 @@ import psycopg
 import yaml
 from aiohttp import web
 
-from actors.admin_client import open_admin
-from actors.process_table import command_of
+from actors.clients.admin_client import open_admin
+from actors.process.process_table import command_of
 from actors.storage.users_file import write_users
 from bench.common.environment import environment
 from bench.common.printing import show

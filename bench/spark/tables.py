@@ -21,12 +21,12 @@ from pyspark.sql import functions as F
 
 from bench.common.process import cpu_s, process_tree, rss_mb
 from cluster.config.pipeline import PipelineSettings, TableSettings
+from cluster.health.pipeline_status import TableStatus
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim
 from cluster.output.reader import open_log
 from cluster.output.schema import DAY_US, INTEGER, SCHEMA
 from cluster.output.slot_log import SlotLog
-from cluster.pipeline_status import TableStatus
 from cluster.spark.pipeline.rounds import Pipeline
 
 STATIONS = 1000

@@ -77,7 +77,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     options = parser.parse_args(arguments)
     if options.baseline is None and options.baseline_sizes:
         parser.error("--baseline-sizes needs --baseline")
-    if options.baseline is not None and not (options.baseline / "actors/runtime/handover.py").is_file():
+    if options.baseline is not None and not (options.baseline / "actors/runtime/local_lanes.py").is_file():
         parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake that can run in one process")
     if options.workload in (MQTT, PERSISTENT):
         options.publishers, options.subscriptions = options.devices, [options.subscribers]

@@ -14,7 +14,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from actors.runtime.handover import Handover
+from actors.runtime.local_lanes import Handover
 from actors.runtime.start import start_coordinator, start_role
 from actors.supervision.processes import leave
 from bench.common.process import run
@@ -22,8 +22,8 @@ from bench.sweep.clients import SweepError
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import StoredState
+from cluster.membership.member import Role
 from cluster.messages import CONNECTION_POINT, Peer, Users
-from cluster.role import Role
 
 HOST = "127.0.0.1"
 WORKER = "worker"

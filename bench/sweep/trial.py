@@ -11,8 +11,8 @@ from bench.sweep.clients import WINDOW, Clients
 from bench.sweep.devices import CONDITIONS
 from bench.sweep.size import Size
 from cluster.config import Config, config_from
+from cluster.membership.member import Role
 from cluster.messages import MATCHER, SUBSCRIPTION_BITS, client_key
-from cluster.role import Role
 
 MQTT, PERSISTENT = "mqtt", "mqtt-persistent"
 _NEVER_MS = 3_600_000

@@ -36,10 +36,10 @@ from cluster.wire.frames import DefinedCondition
 if TYPE_CHECKING:
     from typing import Self, Unpack
 
-    from cluster.folding.keywords import AnyRuleKeywords
     from cluster.interest.cards import SourceCard
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
+    from cluster.rules.keywords import AnyRuleKeywords
 
 StreamT = TypeVar("StreamT", bound=Stream)
 

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from cluster.client.core.attributes import Value
-    from cluster.folding.keywords import AnyRuleKeywords
     from cluster.language.filter import FilterLike
+    from cluster.rules.keywords import AnyRuleKeywords
 
 
 class DefiningClient:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.past import PastKeywords, past_of, split_past, with_past
+from cluster.language.replay_clauses import PastKeywords, past_of, split_past, with_past
 
 if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
@@ -53,7 +53,7 @@ def _with_rule(filter: FilterLike, rule: Mapping[str, Any]) -> str:
             spelling, written = {key: value for key, value in filter.items() if key != THEN}, filter[THEN]
         text = as_filter(spelling).text
     if rule:
-        from cluster.folding.keywords import query_of
+        from cluster.rules.keywords import query_of
 
         if written and rule.keys() == {"lifetime"}:
             return f"{text} {THEN} {written} {query_of(**rule).text}"
@@ -73,7 +73,7 @@ def lifetime_s(text: str) -> float | None:
     """Return the lifetime of a subscription that the broker has accepted, in seconds, or None if it has none."""
     if "lifetime" not in text.lower():
         return None
-    from cluster.folding.subscription import read_lifetime
+    from cluster.rules.subscription import read_lifetime
 
     try:
         length_us, _ = read_lifetime(text)
@@ -86,7 +86,7 @@ def without_start(text: str) -> str:
     """Remove the start of the lifetime, which the broker adds to the text of a durable subscription."""
     if lifetime_s(text) is None:
         return text
-    from cluster.folding.subscription import with_start
+    from cluster.rules.subscription import with_start
 
     return with_start(text, None)
 
@@ -94,7 +94,7 @@ def without_start(text: str) -> str:
 def has_shared_rule(text: str) -> bool:
     if "shared" not in text.lower():
         return False
-    from cluster.folding.subscription import is_shared
+    from cluster.rules.subscription import is_shared
 
     return is_shared(text)
 

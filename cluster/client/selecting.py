@@ -15,12 +15,12 @@ from cluster.client.filters import THEN, filter_text, has_past, has_rule, has_sh
 from cluster.client.notices import LOG
 from cluster.client.streams import Policy, Stream, Subscription
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
-from cluster.folding.query import RULES
 from cluster.helpers.duration import seconds_of
 from cluster.interest.cards import SourceCard
 from cluster.interest.selection import Selection
 from cluster.language.filter import read_filter
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, counted_bytes
+from cluster.rules.parsed import RULES
 
 if TYPE_CHECKING:
     from cluster.language.filter import FilterLike

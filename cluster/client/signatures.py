@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, Unpack, overload
 
 if TYPE_CHECKING:
     from cluster.client.streams import Initial, Policy
-    from cluster.folding import keywords
     from cluster.helpers.duration import Duration
     from cluster.language.filter import FilterLike
-    from cluster.past import PastKeywords
+    from cluster.language.replay_clauses import PastKeywords
+    from cluster.rules import keywords
 
 Result_co = TypeVar("Result_co", covariant=True)
 

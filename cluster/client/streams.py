@@ -23,7 +23,7 @@ from cluster.client.filters import THEN, filter_text, has_names, has_past, has_r
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timeouts import time_limit
-from cluster.past import split_past, with_past
+from cluster.language.replay_clauses import split_past, with_past
 from cluster.wire.frames import LEASE_MS_MAX, AwaitSources
 
 if TYPE_CHECKING:

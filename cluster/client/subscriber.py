@@ -20,7 +20,7 @@ from cluster.client.notices import Notices
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError, RefusedError
-from cluster.past import split_past
+from cluster.language.replay_clauses import split_past
 from cluster.wire.frames import PASSIVE, Welcome
 
 if TYPE_CHECKING:

@@ -1,12 +1,13 @@
 """Conditions: named rules that the cluster runs itself, and whose results it publishes to any subscriber.
 
-    definition    validates a condition, and builds the subscription that feeds it
-    chains        validates conditions that consume other conditions' results
-    publication   converts a result to a publication, with its replacing key and time to live
-    asking        decides whether a subscriber's filter explicitly selects condition results
-    parts         names the parts of a condition that is divided by key
-    placement     validates a report that is placed on gateways
-    runner        the internal client that runs one condition in a connection point
+    definition   validates a condition, and builds the subscription that feeds it
+    chains       validates conditions that consume other conditions' results
+    publication  converts a result to a publication, with its replacing key and time to live
+    asking       decides whether a subscriber's filter explicitly selects condition results
+    parts        names the parts of a condition that is divided by key
+    placement    validates a report that is placed on gateways
+    runner       the internal client that runs one condition in a connection point
+    mutes        decides which alarms a mute covers
 
 The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See
 docs/reference/conditions.md.

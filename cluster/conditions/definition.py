@@ -11,9 +11,6 @@ from typing import Final
 import msgspec
 
 from cluster.errors import FilterError, FilterNotPermittedError, RefusedError
-from cluster.folding.keys import MAX_KEY_PARTS, AttributeKey
-from cluster.folding.query_parser import parse_query
-from cluster.folding.subscription import read_lifetime, read_subscription
 from cluster.language import FilterLimits, decode_normal, encode_normal
 from cluster.language.context import NEVER_TRUE, names_in
 from cluster.language.filter import read_filter
@@ -21,6 +18,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
+from cluster.language.replay_clauses import split_past
 from cluster.language.text import tree_of_text
 from cluster.language.tree import (
     INTEGER_HIGHEST,
@@ -36,7 +34,9 @@ from cluster.language.tree import (
     member_of,
 )
 from cluster.messages import Definition
-from cluster.past import split_past
+from cluster.rules.keys import MAX_KEY_PARTS, AttributeKey
+from cluster.rules.parser import parse_query
+from cluster.rules.subscription import read_lifetime, read_subscription
 from cluster.wire.frames import Define
 from cluster.wire.reserved import check_tested
 from cluster.wire.results import (

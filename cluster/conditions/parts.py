@@ -1,6 +1,6 @@
 """Names the parts of a divided condition, and decides which conditions can be divided.
 
-A rule's keys hash into BUCKETS buckets (`folding/keys.py`). A *part* is a durable session that runs the rule for some
+A rule's keys hash into BUCKETS buckets (`cluster/rules/keys.py`). A *part* is a durable session that runs the rule for some
 of them. Part 0 is the session with which the condition started. All parts publish as `condition/NAME`, each with its
 own publisher instance. `connection_point/rules/conditions/divisions.py` has the protocol that creates a part.
 """
@@ -10,10 +10,10 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from cluster.folding.keys import ALL_BUCKETS
-from cluster.folding.query_parser import parse_query
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition, Part
+from cluster.rules.keys import ALL_BUCKETS
+from cluster.rules.parser import parse_query
 from cluster.wire.results import PART_SEPARATOR, PUBLISHER_PREFIX
 
 NUMBERS_APART: Final = 10**9

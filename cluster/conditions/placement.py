@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from cluster.conditions.definition import digest
 from cluster.errors import RefusedError
-from cluster.folding.query_parser import parse_query
-from cluster.folding.spans import Months
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition
+from cluster.rules.parser import parse_query
+from cluster.rules.spans import Months
 
 GATEWAYS_GAUGE, SUMMARISING_GAUGE = "condition_gateways:", "condition_summarising:"
 """Followed by a condition's name: the connected gateways that could feed it, and those of them that summarise."""

@@ -21,13 +21,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.conditions.definition import UNRESTRICTED, digest, per_attributes, scope_of
-from cluster.folding.keys import AttributeKey, GridCell, key_of_values
-from cluster.folding.query_parser import parse_query
 from cluster.language import FilterLimits
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.language.tree import attributes_of
 from cluster.messages import Definition
+from cluster.rules.keys import AttributeKey, GridCell, key_of_values
+from cluster.rules.parser import parse_query
 from cluster.wire.content import take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
 from cluster.wire.results import (

@@ -6,14 +6,14 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 
-from cluster.folding.query_parser import parse_query
-from cluster.folding.subscription import read_subscription
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.language.tree import And, Comparison, Membership, Or, Tree, attributes_of
 from cluster.messages import Definition
+from cluster.rules.parser import parse_query
+from cluster.rules.subscription import read_subscription
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE
 
 _NEVER, _MAYBE, _ALWAYS = range(3)

@@ -39,12 +39,12 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
 def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
     """Yield the path and the reason for each error in the sinks."""
     from cluster.conditions.recipients import parse_sink_filter
-    from cluster.folding.spans import zone_named
-    from cluster.folding.subscription import read_lifetime, read_subscription
     from cluster.language.context import names_in
     from cluster.language.filter import read_filter
+    from cluster.language.replay_clauses import split_past
     from cluster.language.tree import attributes_of
-    from cluster.past import split_past
+    from cluster.rules.spans import zone_named
+    from cluster.rules.subscription import read_lifetime, read_subscription
 
     if len(config.sinks) > SINKS_MAX:
         yield ("sinks",), f"more than {SINKS_MAX} sinks"
@@ -78,9 +78,9 @@ def wrong_pipeline(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
     """Yield the path and the reason for each error in the pipeline."""
     if config.pipeline is None:
         return
-    from cluster.folding.subscription import read_subscription
     from cluster.language.context import names_in
     from cluster.language.filter import read_filter
+    from cluster.rules.subscription import read_subscription
 
     yield from ((("pipeline", *path), reason) for path, reason in pipeline_errors(config.pipeline))
     if config.output.path is None:

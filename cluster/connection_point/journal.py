@@ -5,7 +5,7 @@ Stored once that batch and all earlier ones are on disk. Until then, a write kee
 (`state/output_gate.py`). The frequent writes do not, and what depends on them is a callback on their batch.
 
 A batch contains the writes of one round. A changed durable session is asked for its writes once per round, however
-often it changed (`durable/`). Valid publications are written individually (`valid/valid.py`).
+often it changed (`durable/`). Valid publications are written individually (`retained/store.py`).
 
 A change that nothing waits for does not start a batch, since each batch costs a disk sync. Such a change is written
 with the next batch, or after the next tick. While batches are frequent, it may wait for one more tick.
@@ -159,7 +159,7 @@ class RemovePublisher(NamedTuple):
 class SaveValid(NamedTuple):
     """Insert or replace a retained publication, identified by (publisher, instance, sequence).
 
-    `settled`, `key` and `version` have the same meaning as in the store of valid publications (`valid/valid.py`).
+    `settled`, `key` and `version` have the same meaning as in the store of valid publications (`retained/store.py`).
     """
 
     publisher: str

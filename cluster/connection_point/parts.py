@@ -26,8 +26,8 @@ from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.client_moves import ClientMoves
 from cluster.connection_point.migration.connection_sender import ConnectionSender
-from cluster.connection_point.migration.fold_moves import FoldMoves
 from cluster.connection_point.migration.release import Release
+from cluster.connection_point.migration.rule_moves import FoldMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.migration.shedding import Shedding
@@ -41,11 +41,13 @@ from cluster.connection_point.publishing.finished_publishers import FinishedPubl
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
+from cluster.connection_point.retained.initial_delivery import InitialDelivery
+from cluster.connection_point.retained.service import Validity
 from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.rules.conditions.requests import ConditionRequests
-from cluster.connection_point.rules.fold_resumption import FoldResumption
-from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.rules.retirement import Retirement
+from cluster.connection_point.rules.rule_resumption import FoldResumption
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import new_counters
 from cluster.connection_point.state.membership import Membership
@@ -60,8 +62,6 @@ from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_work import FilterWork
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
-from cluster.connection_point.valid.initial_delivery import InitialDelivery
-from cluster.connection_point.valid.validity import Validity
 from cluster.interest.directory import SourceDirectory
 from cluster.messages import Definition
 from cluster.users.gate import Gate

@@ -17,16 +17,16 @@ from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
+from cluster.connection_point.retained.in_flight import RecentValues
+from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.subscribing.filter_quota import HeldFilters
-from cluster.connection_point.valid.in_flight import RecentValues
-from cluster.connection_point.valid.initial import Initial
-from cluster.folding.subscription import plain_filter
 from cluster.helpers.empty import NO_DICT, NO_LIST, NO_SET
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.messages.handover import SharedMatch
+from cluster.rules.subscription import plain_filter
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import LoggedIn
 from cluster.users.names import client_name
@@ -38,7 +38,7 @@ from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
-    from cluster.connection_point.rules.folded_subscription import FoldedSubscription
+    from cluster.connection_point.rules.rule_subscription import FoldedSubscription
 
 TURN_US = 1000
 """The processing time that one client gets per scheduling round, in approximate CPU microseconds."""

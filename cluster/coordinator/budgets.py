@@ -18,7 +18,7 @@ import msgspec
 from cluster.config import Config
 from cluster.config.changes import with_changes
 from cluster.coordinator.shared import SharedState
-from cluster.health import NEAR_PERCENT, OPEN_FILES, QUOTA_LIMIT_GAUGE, QUOTA_USED_GAUGE
+from cluster.health.verdict import NEAR_PERCENT, OPEN_FILES, QUOTA_LIMIT_GAUGE, QUOTA_USED_GAUGE
 from cluster.messages import CONNECTION_POINT
 
 QUEUES, RULES, RETAINED, CLIENTS, QUOTAS = "queues", "rules", "retained", "clients", "quotas"

@@ -27,8 +27,7 @@ from cluster.coordinator.retirements import RETIRED_KEPT, Retirements
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
-from cluster.folding.keys import BUCKETS
-from cluster.health import skipped_by_condition
+from cluster.health.verdict import skipped_by_condition
 from cluster.messages import (
     CONNECTION_POINT,
     ConditionAnswer,
@@ -49,6 +48,7 @@ from cluster.messages.conditions import (
     definition_warning,
     restart_warning,
 )
+from cluster.rules.keys import BUCKETS
 from cluster.wire.frames import Define
 
 START_AGAIN_MS = 500

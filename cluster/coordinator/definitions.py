@@ -12,15 +12,15 @@ from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
-from cluster.folding.carrying import can_carry
-from cluster.folding.expression import is_stateful
-from cluster.folding.needs import value_needs
-from cluster.folding.query_parser import parse_query
+from cluster.helpers.quota import may_take
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.tree import attributes_of
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState, PartReport
-from cluster.quota import may_take
+from cluster.rules.carrying import can_carry
+from cluster.rules.expression import is_stateful
+from cluster.rules.needs import value_needs
+from cluster.rules.parser import parse_query
 from cluster.users.document import UsersDocument, decode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission, permission_in
 from cluster.wire.results import EXPIRED, SHARED_PREFIX

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from cluster.conditions.parts import first_buckets, part_id
 from cluster.coordinator.shared import SharedState
-from cluster.folding.keys import ALL_BUCKETS, BUCKETS
 from cluster.messages import CONNECTION_POINT, Definition, Peer, Send
 from cluster.messages.conditions import DividePart, Part, PartReport
+from cluster.rules.keys import ALL_BUCKETS, BUCKETS
 
 PROPOSE_AGAIN_MS = 250
 AT_ONCE = 8

@@ -1,4 +1,4 @@
-"""Collects the facts for the health verdict (`cluster/health.py`) from the slices, sinks, pipeline and uplink."""
+"""Collects the facts for the health verdict (`cluster/health/verdict.py`) from the slices, sinks, pipeline and uplink."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
 from cluster.coordinator.start_gate import StartGate
-from cluster.health import (
+from cluster.health.verdict import (
     LOSSES,
     STALLED_GAUGE,
     Fault,

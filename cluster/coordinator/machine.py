@@ -64,7 +64,7 @@ from cluster.coordinator.target import COPIES, TargetError, sizes_in, slices_in
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
-from cluster.health import Fault, warnings_in
+from cluster.health.verdict import Fault, warnings_in
 from cluster.messages import (
     CONNECTION_POINT,
     Answer,

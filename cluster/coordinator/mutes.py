@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from cluster.conditions.definition import UNRESTRICTED, check_device
+from cluster.conditions.mutes import HeldAlarm, Mute, MuteState
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
-from cluster.mutes import HeldAlarm, Mute, MuteState
 
 MUTES_MAX = 2000
 SCOPE_MUTES_MAX = 100

@@ -10,9 +10,9 @@ import msgspec
 from cluster.config import Config
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS
+from cluster.health.pipeline_status import PipelineReport
 from cluster.metrics.catalogue import PIPELINE_EXPORT_LAG, PIPELINE_QUIET, PIPELINE_TABLES, PIPELINE_UP
 from cluster.metrics.series import Series
-from cluster.pipeline_status import PipelineReport
 
 
 class PipelineReports:

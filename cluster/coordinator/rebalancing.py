@@ -30,7 +30,7 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
-from cluster.health import NEAR_PERCENT
+from cluster.health.verdict import NEAR_PERCENT
 from cluster.helpers.quantities import plural
 from cluster.messages import CONNECTION_POINT, Log, Peer, Report, Send
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients

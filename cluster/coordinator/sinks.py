@@ -11,7 +11,7 @@ import msgspec
 
 from cluster.config import Config
 from cluster.config.sinks import SESSION_PREFIX, Sink
-from cluster.health import BACKLOG_GAUGES, PUSH_SINK
+from cluster.health.verdict import BACKLOG_GAUGES, PUSH_SINK
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
 from cluster.users.names import INTERNAL_USER

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.conditions.mutes import HeldAlarm, Mute
 from cluster.coordinator.target import Slots, Target, Worker
 from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
 from cluster.messages.conditions import RetiredDevice
-from cluster.mutes import HeldAlarm, Mute
 from cluster.view.assignment import Grid
 
 BY_REQUEST, BY_LOAD = "request", "load"

@@ -29,11 +29,11 @@ import numpy as np
 
 from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.exit_point.matched import Found
-from cluster.folding.keys import Key, bucket_bit
-from cluster.folding.query_parser import parse_key
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
+from cluster.rules.keys import Key, bucket_bit
+from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 

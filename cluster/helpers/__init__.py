@@ -1,16 +1,18 @@
-"""Small helpers that know nothing of brokers.
+"""Small helpers that several packages share.
 
-    clock       a wall clock that ignores temporary jumps
-    duration    parses durations
-    timestamps  parses and formats timestamps
-    quantities  formats sizes, durations and counts
-    timeouts    a timeout that also works in a cancelled task
-    turns       splits long work on an event loop into turns
-    empty       shared empty containers, which save memory per client
-    loopback    recognises loopback and wildcard addresses
-    yaml_lines  parses YAML, and records line numbers
-    files       replaces local files atomically
-    resources   the cores and memory that this process may use
+    clock           a wall clock that ignores temporary jumps
+    duration        parses durations
+    timestamps      parses and formats timestamps
+    quantities      formats sizes, durations and counts
+    timeouts        a timeout that also works in a cancelled task
+    turns           splits long work on an event loop into turns
+    empty           shared empty containers, which save memory per client
+    loopback        recognises loopback and wildcard addresses
+    yaml_lines      parses YAML, and records line numbers
+    files           replaces local files atomically
+    resources       the cores and memory that this process may use
+    quota           each user's share of a common pool
+    failure_policy  decides whether a failed delivery is the item's fault or the destination's
 
 Import each from its module, so that a client does not load PyYAML.
 """

@@ -20,12 +20,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.errors import FilterError
-from cluster.folding.expression_parser import ExpressionParser
-from cluster.folding.keys import Key, parse_per
 from cluster.interest.cards import SourceCard
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.printer import text_of
 from cluster.language.tree import KindTest, Membership, Scalar, Tree, any_of
+from cluster.rules.expression_parser import ExpressionParser
+from cluster.rules.keys import Key, parse_per
 
 SILENT_TURNS: Final = 6
 """For how many rotation periods a source that stayed silent is chosen last."""

@@ -35,6 +35,8 @@
     slack           pads moving geo predicates in the matching index
 
     queue_policy    parses a subscription's slow-consumer policy
+    why             what happened to a publication, for `kittiwake why`
+    replay_clauses  the clauses that ask for stored publications, such as `since`
 
 See docs/reference/filters.md for the semantics.
 """

@@ -14,7 +14,7 @@
                 | "near" "(" name "," name "," number "," number "," number ")"
     corner      = "(" number "," number ")"
 
-Subclasses define `predicate` and `literal`: `text.py` for filters, `folding/expression_parser.py` for rules.
+Subclasses define `predicate` and `literal`: `text.py` for filters, `cluster/rules/expression_parser.py` for rules.
 
 `is not true` requires parentheses, because its scope in `a > 1 and b > 2 is not true` would be ambiguous. Nesting is
 limited by `FilterLimits.depth`, so the parser never reaches Python's recursion limit.

@@ -1,35 +1,35 @@
 """The messages between the cluster's processes, and the events and instructions of their state machines.
 
-    base                 the base class of all messages
-    ids                  layer names, and the numbering of clients and subscriptions
-    publications         the data path and its acknowledgements
-    subscriptions        subscription changes and their confirmations
-    relay                the envelope for the next four, which travel between connection points
-    valid                queries for retained (valid) publications
-    forwarded            frames of a client whose durable session is at another connection point
-    broker_metrics       per-connection-point statistics for MQTT's $SYS topics
-    handover             migration of durable sessions and rule state
-    matched              the records that exit points write to the matched output
-    past                 cuts and reads of the matched output, for subscriptions with `since`
-    interest             announced sources, and whether subscriptions want them
+    base            the base class of all messages
+    ids             layer names, and the numbering of clients and subscriptions
+    publications    the data path and its acknowledgements
+    subscriptions   subscription changes and their confirmations
+    relay           the envelope for the next four, which travel between connection points
+    retained        queries for retained (valid) publications
+    forwarded       frames of a client whose durable session is at another connection point
+    broker_metrics  per-connection-point statistics for MQTT's $SYS topics
+    handover        migration of durable sessions and rule state
+    matched         the records that exit points write to the matched output
+    past            cuts and reads of the matched output, for subscriptions with `since`
+    interest        announced sources, and whether subscriptions want them
     membership, reports  joining and leaving; heartbeats and metrics
-    transition           view changes, from Prepare to Retire or Abort
-    recovery             replacing failed processes
-    sessions             where each client is logged in, and where its durable session is stored
-    attributes           the attribute names and types of recent publications
-    operators            operator requests and replies
-    documents            the keys of the JSON in those replies; import these from their module
-    referrals            sending new subscribers to partner clusters
-    users                distribution of users and permissions
-    reload               distribution of a reloaded configuration
-    conditions           distribution and control of defined conditions
+    transition      view changes, from Prepare to Retire or Abort
+    recovery        replacing failed processes
+    sessions        where each client is logged in, and where its durable session is stored
+    attributes      the attribute names and types of recent publications
+    operators       operator requests and replies
+    documents       the keys of the JSON in those replies; import these from their module
+    referrals       sending new subscribers to partner clusters
+    users           distribution of users and permissions
+    reload          distribution of a reloaded configuration
+    conditions      distribution and control of defined conditions
     events, instructions the inputs and outputs of state machines
 
 Import them from `cluster.messages`. Add a new message to the union at the end of its file.
 
 The path of a publication, and what each hop adds:
 
-    client   --Publish frame-->   connection point   session, acceptance time, publisher name
+    client          --Publish frame-->   connection point   session, acceptance time, publisher name
              --Publications-->    access point       epoch, expected matchers, exit point, sequence numbers
              --Batch-->           every matcher      the matching subscriptions in its partition
              --Result-->          exit point         merges the results, orders and deduplicates
@@ -242,6 +242,22 @@ from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
 from cluster.messages.relay import BirthsDeclared, FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reload import Reload, Reloaded, ReloadMessage
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
+from cluster.messages.retained import (
+    AboutValid,
+    FindKeys,
+    FindValid,
+    FoundKeys,
+    FoundValid,
+    KeyHolder,
+    ReplacedValid,
+    ReplaceValid,
+    TakenValid,
+    TakeValid,
+    ValidPublication,
+    ValidSearches,
+    WithdrawnValid,
+    WithdrawValid,
+)
 from cluster.messages.sessions import (
     AwaitClient,
     ClientBegan,
@@ -290,22 +306,6 @@ from cluster.messages.transition import (
     TransitionMessage,
 )
 from cluster.messages.users import PasswordsVerified, Users, UsersInForce, UsersMessage
-from cluster.messages.valid import (
-    AboutValid,
-    FindKeys,
-    FindValid,
-    FoundKeys,
-    FoundValid,
-    KeyHolder,
-    ReplacedValid,
-    ReplaceValid,
-    TakenValid,
-    TakeValid,
-    ValidPublication,
-    ValidSearches,
-    WithdrawnValid,
-    WithdrawValid,
-)
 
 AnyMessage = (
     PublicationMessage

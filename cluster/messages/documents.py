@@ -123,7 +123,7 @@ class ClusterStatus(TypedDict):
     service_loads: NotRequired[dict[str, float]]
     """The share of one core that each process uses which does not scale."""
     health: NotRequired[list[Document]]
-    """The faults; see `cluster/health.py`."""
+    """The faults; see `cluster/health/verdict.py`."""
     warnings: NotRequired[list[Document]]
     """The limits that are nearly or fully used."""
     environment: NotRequired[dict[str, Any]]
@@ -235,7 +235,7 @@ class PermissionStatus(TypedDict):
 
 class DeliveryStatus(TypedDict):
     code: str
-    """One of the codes that `cluster/verdict.py` lists."""
+    """One of the codes that `cluster/language/why.py` lists."""
     detail: str
 
 

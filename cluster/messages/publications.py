@@ -46,7 +46,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     split: bytes = b""
     """If not empty, the MQTT message whose readings these publications are (`wire/split.py`)."""
     has_summaries: bool = False
-    """Whether these publications are a gateway's summaries (`folding/summary.py`) instead of readings."""
+    """Whether these publications are a gateway's summaries (`cluster/rules/summary.py`) instead of readings."""
 
     @property
     def last_sequence(self) -> int:

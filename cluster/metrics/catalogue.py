@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from cluster.folding import skips
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR, EXIT_POINT, MATCHER
+from cluster.rules import skips
 
 PREFIX = "kittiwake_"
 

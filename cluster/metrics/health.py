@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from cluster.health import Fault
+from cluster.health.verdict import Fault
 from cluster.metrics.catalogue import HEALTH
 from cluster.metrics.series import Series
 

@@ -23,6 +23,7 @@ from cluster.errors import FilterError, FilterNotPermittedError
 from cluster.helpers.empty import NO_DICT
 from cluster.language.limits import WIDEST_LIMITS, FilterLimits
 from cluster.language.printer import text_of
+from cluster.language.replay_clauses import with_past
 from cluster.messages import SUBSCRIPTION_MASK
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
@@ -39,7 +40,6 @@ from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
 from cluster.mqtt.topics import SYSTEM_TOPICS
 from cluster.mqtt.wanted import WantedFlags
-from cluster.past import with_past
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
 POLICY = "drop_oldest"

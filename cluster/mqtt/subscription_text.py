@@ -26,6 +26,7 @@ from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.context import names_in
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
+from cluster.language.replay_clauses import Past, split_past
 from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
@@ -39,7 +40,6 @@ from cluster.mqtt.topics import (
     has_exact_filter,
     is_topic,
 )
-from cluster.past import Past, split_past
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE, SCOPE_ATTRIBUTE
 
 WHERE = "where"

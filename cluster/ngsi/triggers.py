@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from cluster.helpers.quota import may_take
 from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import Entity
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.query import Expression, Query
 from cluster.ngsi.subscription import Condition, Subscription
 from cluster.ngsi.syntax import date_at
-from cluster.quota import may_take
 
 PER_ENTITY_MAX: Final = 500
 BY_PATTERN_MAX: Final = 1000

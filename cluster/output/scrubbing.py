@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from cluster.health import REBUILT
+from cluster.health.verdict import REBUILT
 from cluster.helpers.timestamps import iso_text
 from cluster.output.adopting import left_behind
 from cluster.output.continuity import REMEDY, check_manifest

@@ -3,7 +3,7 @@
 If the attribute `quantity` names a number or a text, as in Madrid's files, the publication has that one reading.
 Otherwise each numeric attribute is a reading, except those named in ReadingColumns. Station names may be numbers.
 
-`cluster/reading_time.py` defines a reading's time.
+`cluster/payloads/reading_time.py` defines a reading's time.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from cluster.devices import station_name as station_name
 from cluster.language.normal import Value
-from cluster.reading_time import AHEAD_S, STAMPS, TIME, reading_time_s
+from cluster.payloads.device_messages import station_name as station_name
+from cluster.payloads.reading_time import AHEAD_S, STAMPS, TIME, reading_time_s
 
 
 class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):

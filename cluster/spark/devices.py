@@ -1,4 +1,4 @@
-"""The Spark version of `cluster/devices.py`, for rows of the log whose `strings` still have the content."""
+"""The Spark version of `cluster/payloads/device_messages.py`, for rows of the log whose `strings` still have the content."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pyspark.sql import Column
 from pyspark.sql import functions as F
 
-from cluster.devices import FALLBACKS, READING, SPARKPLUG_TYPE
+from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE
 from cluster.spark.attributes import text
 from cluster.wire.content import ABOUT_HEADS, CONTENT
 

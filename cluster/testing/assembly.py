@@ -13,6 +13,7 @@ from typing import Any
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
+from cluster.membership.member import Role, make_machine
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
@@ -64,7 +65,6 @@ from cluster.messages import (
     Stored,
     SuspendClients,
 )
-from cluster.role import Role, make_machine
 from cluster.testing.matched_disk import MatchedDisk
 from cluster.testing.session_disk import SessionDisk
 from cluster.users.gate import PasswordCheck

@@ -13,7 +13,7 @@ flight, which clears the suspected item.
 
 from __future__ import annotations
 
-from cluster.failure_policy import FailurePolicy
+from cluster.helpers.failure_policy import FailurePolicy
 from cluster.uplink.ends import RETRY_S, Destination
 
 SOON_US = 10_000_000

@@ -16,7 +16,7 @@ import msgspec
 
 from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
-from cluster.reading_time import EDGE_TIME
+from cluster.payloads.reading_time import EDGE_TIME
 from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content

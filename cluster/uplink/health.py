@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from cluster.health import Flow, damage_fault
+from cluster.health.verdict import Flow, damage_fault
 from cluster.uplink.status import UplinkStatus
 
 

@@ -17,9 +17,9 @@ from __future__ import annotations
 
 from collections import deque
 
-from cluster.folding.windows import NEVER
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
+from cluster.rules.windows import NEVER
 from cluster.uplink.attempts import Attempts
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, Destination, End, Source

@@ -9,18 +9,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.folding.keys import Key, Per
-from cluster.folding.lexer import SECOND
-from cluster.folding.needs import ValueCheck, key_needs, value_needs
-from cluster.folding.query_parser import parse_query
-from cluster.folding.report import BY_TIME, ReportRule
-from cluster.folding.rows import FoldLimits
 from cluster.interest.announcement import names_of
 from cluster.language import normal_matches, parse
 from cluster.language.context import NO_CONTEXT
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
-from cluster.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
+from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
+from cluster.rules.keys import Key, Per
+from cluster.rules.lexer import SECOND
+from cluster.rules.needs import ValueCheck, key_needs, value_needs
+from cluster.rules.parser import parse_query
+from cluster.rules.report import BY_TIME, ReportRule
+from cluster.rules.rows import FoldLimits
 from cluster.wire.frames import PlacedReport
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.reserved import SUMMARY

@@ -18,10 +18,10 @@ from zlib import crc32
 
 import msgspec
 
-from cluster.folding.gateways import RECENT_US
-from cluster.folding.summary import Summary
-from cluster.folding.windows import NEVER, Tally
 from cluster.language import normal_matches
+from cluster.rules.gateways import RECENT_US
+from cluster.rules.summary import Summary
+from cluster.rules.windows import NEVER, Tally
 from cluster.uplink.ends import Destination
 from cluster.uplink.outbox import Outbox
 from cluster.uplink.reading import PrivacyRules, Reading

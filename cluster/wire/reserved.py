@@ -22,7 +22,7 @@ CHANGE_ATTRIBUTES: Final = frozenset({"ngsi.change", "ngsi.notify", NGSI_USER})
 """The NGSI server's own attributes in an entity's publication. Other subscribers receive the entity without them."""
 GATEWAY_STAMPS: Final = frozenset({"edge.time", "edge.time_error", "edge.publisher"})
 SUMMARY: Final = "edge.summary"
-"""The partial aggregates in a gateway's summary (`folding/summary.py`). In a reading, it is an ordinary name."""
+"""The partial aggregates in a gateway's summary (`cluster/rules/summary.py`). In a reading, it is an ordinary name."""
 
 INTERNAL: Final = RECORD_ATTRIBUTES | CHANGE_ATTRIBUTES | {SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE}
 """The names that no role may publish."""

@@ -10,7 +10,7 @@ MAPPED = (
     "connection_point/delivery/queue",
     "client",
     "coordinator",
-    "folding",
+    "rules",
     "helpers",
     "index",
     "index/kernel",

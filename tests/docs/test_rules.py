@@ -14,7 +14,7 @@ import pytest
 
 from actors.cli import main
 from cluster.config import Config, FoldingSettings, Timing
-from cluster.folding.query import OPTIONS, RULES
+from cluster.rules.parsed import OPTIONS, RULES
 from cluster.testing import LocalCluster
 from tests.support import manual
 from tests.support.conversation import conversation

@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
-from cluster.health import sink_flow
+from cluster.health.verdict import sink_flow
 from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, Row, Script, check_cell
 from tests.support.apache_kafka import PARTITIONS, PASSWORD, USER, KafkaNode
 from tests.support.brokers.edge import edge_broker

@@ -16,7 +16,7 @@ from confluent_kafka import KafkaError
 from msgspec.structs import asdict
 from yarl import URL
 
-from actors.connecting import local_client
+from actors.clients.service_login import local_client
 from actors.ngsi import queue
 from actors.sinks import kafka, postgres
 from actors.sinks.consumer import Consumer
@@ -24,7 +24,7 @@ from actors.web.push import outbox
 from actors.web.push.routes import PUSH
 from actors.web.server import serving
 from actors.web.site import Site
-from cluster.health import sink_flow
+from cluster.health.verdict import sink_flow
 from tests.faults.destination_table import BATCH_MAX, DEAD, DOUBTS, FAULTS, GUILTY, Row, check_cell
 from tests.support.brokers.edge import edge_broker
 from tests.support.kafka_stand_in import producer_class

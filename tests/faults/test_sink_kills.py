@@ -12,7 +12,7 @@ import signal
 import psycopg
 import pytest
 
-from actors.admin_client import open_admin
+from actors.clients.admin_client import open_admin
 from actors.storage.session_stores import read_dead_letters
 from bench.common.brokers import command_process
 from bench.common.process import free_ports

@@ -33,13 +33,13 @@ from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.notes import DueWill, OlderValues
 from cluster.connection_point.past import replay
 from cluster.connection_point.rules.conditions.divisions import Cut
-from cluster.connection_point.rules.folded_subscription import FoldStatus
+from cluster.connection_point.rules.rule_subscription import FoldStatus
 from cluster.coordinator.stored_state import Operation, StoredState
-from cluster.folding import saved_state
-from cluster.folding.table import RowStep
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead
 from cluster.payloads.sparkplug import SavedBirth
+from cluster.rules import saved_state
+from cluster.rules.table import RowStep
 from cluster.spark.pipeline import columns
 from cluster.spark.pipeline import state as pipeline
 from cluster.uplink.dating import Times

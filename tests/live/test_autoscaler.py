@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from actors.launch import Broker, launch
-from actors.reloading import describe_file, difference_lines, reload_file, reloading
+from actors.lifecycle.reloading import describe_file, difference_lines, reload_file, reloading
 from actors.storage.recording import Recording
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics, ProcessSettings, load_config

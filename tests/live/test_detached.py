@@ -11,7 +11,7 @@ import urllib.request
 import psycopg
 import pytest
 
-from actors.release import RELEASE
+from actors.process.release import RELEASE
 from bench.common.servers import unused_port
 from bench.fleet.mixed import MixedFleet
 from bench.machines.site import RayCluster

@@ -17,8 +17,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from actors.admin_client import open_admin
-from actors.connecting import local_client
+from actors.clients.admin_client import open_admin
+from actors.clients.service_login import local_client
 from actors.storage.users_file import write_users
 from actors.web.console.key import read_key
 from bench.common.brokers import command_process

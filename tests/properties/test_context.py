@@ -9,15 +9,15 @@ import pytest
 from msgspec.structs import astuple
 
 from cluster.errors import FilterError
-from cluster.folding.compiled import RowMemory
-from cluster.folding.expression_parser import ExpressionParser
-from cluster.folding.printer import expression_text
 from cluster.language import parse, tree
 from cluster.language.context import ContextName, bound, filled, names_in, open_predicates, widest
 from cluster.language.evaluate import evaluate
 from cluster.language.printer import text_of
 from cluster.language.slack import is_within_slack, with_slack
 from cluster.language.text import template_of_text
+from cluster.rules.compiled import RowMemory
+from cluster.rules.expression_parser import ExpressionParser
+from cluster.rules.printer import expression_text
 from tests.support.rules.filters import random_attributes, random_tree
 
 UNKNOWN = tree.Comparison("no reading has this", "==", 0)

@@ -15,7 +15,7 @@ import pytest
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable import HeldSubscription
-from cluster.connection_point.durable.shelf import Shelf
+from cluster.connection_point.durable.paused_queue import Shelf
 from tests.support.cluster.durable_home import BIG, Home, chunk
 
 READ, OLD = 0, 1

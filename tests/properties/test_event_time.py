@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from cluster.folding import records
-from cluster.folding.fold import Fold
-from cluster.folding.keys import key_of_values
-from cluster.folding.query_parser import parse_query
-from cluster.folding.records import FoldRecorder
+from cluster.rules import records
+from cluster.rules.keys import key_of_values
+from cluster.rules.parser import parse_query
+from cluster.rules.records import FoldRecorder
+from cluster.rules.running import Fold
 from tests.support.rules.replay import GRACE, SECOND, arrival_of
 
 START_S = 1_767_225_600

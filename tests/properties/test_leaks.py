@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from cluster.connection_point.rules.conditions import audience
-from cluster.folding.report import ReportRule
 from cluster.payloads.reader import PayloadReader
+from cluster.rules.report import ReportRule
 from cluster.uplink.privacy import copies, results, rules
 from cluster.uplink.privacy.names import Names
 from cluster.uplink.privacy.never import Never

@@ -11,11 +11,11 @@ from zoneinfo import ZoneInfo, reset_tzpath
 import pytest
 
 from cluster.errors import FilterError
-from cluster.folding.fold import Fold
-from cluster.folding.query_parser import parse_query
-from cluster.folding.rows import FoldLimits
-from cluster.folding.spans import DAY, HOUR, WEEK, Calendar, Months
-from cluster.folding.windows import BUCKETS
+from cluster.rules.parser import parse_query
+from cluster.rules.rows import FoldLimits
+from cluster.rules.running import Fold
+from cluster.rules.spans import DAY, HOUR, WEEK, Calendar, Months
+from cluster.rules.windows import BUCKETS
 from tests.support.rules.models import SECOND, play, times, top
 from tests.support.rules.replay import arrival_of
 

@@ -8,14 +8,14 @@ from fnmatch import fnmatchcase
 
 import click
 
-from tests.sim import fold_mutants, recovery_mutants, replacing_mutants, users_mutants, valid_mutants, view_mutants
+from tests.sim import recovery_mutants, replacing_mutants, retained_mutants, rule_mutants, users_mutants, view_mutants
 from tests.sim.detection import detect
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.plan import SCENARIOS
 from tests.sim.run import play, world_of
 from tests.sim.shrink import shrink
 
-ENTERED = fold_mutants, recovery_mutants, replacing_mutants, users_mutants, valid_mutants, view_mutants
+ENTERED = rule_mutants, recovery_mutants, replacing_mutants, users_mutants, retained_mutants, view_mutants
 assert all(ENTERED), "their mutants are entered on import"
 
 

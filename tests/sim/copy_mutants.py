@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import cluster.coordinator.recoveries as recoveries
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.coordinator.repairs import Repairs
 from cluster.exit_point.machine import ExitPoint

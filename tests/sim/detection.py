@@ -8,22 +8,22 @@ from tests.sim import (
     condition_mutants,
     context_mutants,
     copy_mutants,
-    fold_mutants,
     output_mutants,
     process_mutants,
     program_mutants,
     recovery_mutants,
     replacing_mutants,
+    retained_mutants,
+    rule_mutants,
     users_mutants,
-    valid_mutants,
     view_mutants,
 )
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.run import play
 
 ENTERED = (
-    *(fold_mutants, output_mutants, program_mutants, recovery_mutants, replacing_mutants, users_mutants),
-    *(valid_mutants, view_mutants, context_mutants, condition_mutants, copy_mutants, process_mutants),
+    *(rule_mutants, output_mutants, program_mutants, recovery_mutants, replacing_mutants, users_mutants),
+    *(retained_mutants, view_mutants, context_mutants, condition_mutants, copy_mutants, process_mutants),
 )
 """Modules that register their mutants on import."""
 

@@ -22,8 +22,8 @@ from bench.common.scan import Scan
 from cluster.coordinator.machine import Coordinator
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.matcher.subscription_table import SubscriptionTable
+from cluster.membership.member import Role
 from cluster.messages import Broadcast, Event, Instruction, Message, Received, Send, SubscriptionChange
-from cluster.role import Role
 from cluster.view import View
 from cluster.wire.codec import decode_message, encode_message
 

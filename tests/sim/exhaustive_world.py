@@ -22,7 +22,7 @@ import msgspec
 
 from bench.common.scan import Scan
 from cluster import parse
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.config import Config, Layers
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.coordinator.machine import Coordinator
@@ -32,6 +32,7 @@ from cluster.exit_point.machine import ExitPoint
 from cluster.matcher import machine as matcher
 from cluster.matcher import transfer
 from cluster.matcher.machine import Matcher
+from cluster.membership.member import Role, make_machine
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -49,7 +50,6 @@ from cluster.messages import (
     client_key,
     subscription_id,
 )
-from cluster.role import Role, make_machine
 from cluster.testing import assembly
 from cluster.testing.assembly import Assembly
 from cluster.view import even_owners, key_group

@@ -1,4 +1,4 @@
-"""Simulated clients that subscribe to rules (`cluster/folding/`), and the checks on their results.
+"""Simulated clients that subscribe to rules (`cluster/rules/`), and the checks on their results.
 
 A fold's input and output are checked separately, so that the interleaving of publishers does not matter:
 
@@ -7,7 +7,7 @@ A fold's input and output are checked separately, so that the interleaving of pu
     output    the results are correct for that input, and the client receives them without gaps; after a lost
               connection they begin with "restarted", except in a durable session
 
-`fold_logs.py` has the reference implementations of the rules.
+`rule_logs.py` has the reference implementations of the rules.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from cluster.connection_point.journal import Took
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.wire.codec import FrameReader
 from tests.sim.client import NEVER, require
-from tests.sim.fold_logs import COUNTING, RULES, FoldLogs
 from tests.sim.program import FORMER_MS
+from tests.sim.rule_logs import COUNTING, RULES, FoldLogs
 
 if TYPE_CHECKING:
     from tests.sim.world import World

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import numpy as np
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.delivery.queue.conflation import Claims, KeyAttributes
 from cluster.connection_point.delivery.queue.drops import DropLog
 from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox

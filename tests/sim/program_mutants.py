@@ -20,8 +20,8 @@ from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import PendingChange, Session
+from cluster.connection_point.retained.initial_delivery import InitialDelivery
 from cluster.connection_point.subscribing.changes import Changes
-from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.messages import BringSession, DurableHomes, Send
 from tests.sim.mutants import Replace, mutant
 

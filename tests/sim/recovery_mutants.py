@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.machine import ConnectionPoint

@@ -1,6 +1,6 @@
 """Mutants that leave two valid publications under a replacing key, or the wrong one; see `mutants.py`.
 
-Each removes one rule of `cluster/connection_point/valid/replacing.py` or of its callers.
+Each removes one rule of `cluster/connection_point/retained/replacing.py` or of its callers.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 from cluster.connection_point.journal import SaveValid
-from cluster.connection_point.valid.initial import Initial
-from cluster.connection_point.valid.replacing import Claim, Replacing
-from cluster.connection_point.valid.valid import Kept, ValidPublications
+from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.replacing import Claim, Replacing
+from cluster.connection_point.retained.store import Kept, ValidPublications
 from tests.sim.mutants import Replace, mutant
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.publishing.outcomes import OUTCOMES
 from cluster.connection_point.state.counters import DROPPED_FOR

@@ -6,8 +6,8 @@ from statistics import fmean
 
 import pytest
 
-from cluster.folding.keys import GridCell
 from cluster.readings.madrid import MadridYear
+from cluster.rules.keys import GridCell
 from tests.sim.edge.fleet import Fleet
 from tests.sim.edge.network import START_US
 from tests.sim.edge.placed import MUTANTS, differences, play

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.transition import Transition, TransitionPhase

@@ -27,10 +27,10 @@ import msgspec
 from cluster.config import Config, FoldingSettings, OutputSettings
 from cluster.connection_point.delivery.queue.outbox import REASONS
 from cluster.connection_point.machine import ConnectionPoint
+from cluster.connection_point.retained import handover as valid_handover
+from cluster.connection_point.retained import searches
 from cluster.connection_point.state.counters import DROPPED_FOR
 from cluster.connection_point.subscribing import receive_permissions
-from cluster.connection_point.valid import handover as valid_handover
-from cluster.connection_point.valid import searches
 from cluster.matcher import machine as matcher
 from cluster.matcher import transfer
 from cluster.matcher.machine import Matcher

@@ -11,7 +11,7 @@ import pytest
 from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
-from cluster.reading_time import reading_time_s
+from cluster.payloads.reading_time import reading_time_s
 from cluster.spark import number, text
 from cluster.spark.jobs import running, series, tables
 from cluster.spark.jobs.options import JobOptions

@@ -4,8 +4,8 @@ import pytest
 from pyspark.sql import functions as F
 
 from cluster.config.pipeline import TableSettings
-from cluster.devices import device_name, message_kind
 from cluster.exit_point.matched import stored_attributes
+from cluster.payloads.device_messages import device_name, message_kind
 from cluster.readings.reading import ReadingColumns, readings_of
 from cluster.spark import devices
 from cluster.spark.jobs.readings import readings

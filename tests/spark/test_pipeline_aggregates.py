@@ -22,8 +22,8 @@ from actors.pipeline.postgres import PostgresCopy
 from cluster.config import config_from
 from cluster.config.pipeline import TableSettings
 from cluster.errors import ConfigError
-from cluster.folding.windows import counter_step
 from cluster.output.disk import open_disk
+from cluster.rules.windows import counter_step
 from cluster.spark.pipeline import aggregates, files, scanning, windows
 from cluster.spark.pipeline.changes import read_changes
 from cluster.spark.pipeline.columns import FIXED

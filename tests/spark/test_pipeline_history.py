@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from actors.commands import pipeline as commands
 from cluster.config import load_config
 from cluster.config.pipeline import TableSettings
+from cluster.health.pipeline_status import PipelineReport, TableStatus
 from cluster.output.disk import open_disk
 from cluster.output.reader import open_log
-from cluster.pipeline_status import PipelineReport, TableStatus
 from cluster.spark.pipeline import files
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.erasing import request_erasure

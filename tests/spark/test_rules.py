@@ -3,10 +3,10 @@
 import pytest
 from pyspark.sql import functions as F
 
-from cluster.folding.fold import Fold
-from cluster.folding.keys import key_values
-from cluster.folding.query_parser import parse_query
 from cluster.readings import open_readings
+from cluster.rules.keys import key_values
+from cluster.rules.parser import parse_query
+from cluster.rules.running import Fold
 from tests.spark.rules import DAY_S, compared, prove
 from tests.support.outside import MADRID_2017, needs_madrid
 from tests.support.rules.replay import SECOND, arrival_of

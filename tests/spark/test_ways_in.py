@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 
 from actors.web.output import attributes_in, microseconds_in
 from cluster.output.reader import open_log
-from cluster.reading_time import reading_time_s
+from cluster.payloads.reading_time import reading_time_s
 from cluster.spark import number, read, text
 from cluster.spark.jobs.readings import ReadingColumns, readings
 from tests.spark.support import ACCEPTED_S, plain, write

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from actors.process_table import listeners, with_descendants
+from actors.process.process_table import listeners, with_descendants
 from bench.common.process import started_at
 from cluster.config import Timing
 from tests.support.waiting import PATIENCE_S, deadline, wait_for

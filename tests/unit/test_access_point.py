@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.config import Config, Flow
 from cluster.messages import (
     ACCESS_POINT,

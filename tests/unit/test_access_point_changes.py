@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.config import Config, Flow
 from cluster.messages import (
     CONNECTION_POINT,

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from actors import admin_client
+from actors.clients import admin_client
 from actors.startup.run_files import RunFile
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS

@@ -2,9 +2,9 @@
 
 import pytest
 
+from cluster.conditions.mutes import Mute, muted_until
 from cluster.conditions.recipients import expected_conditions, parse_sink_filter, sinks_of
 from cluster.messages import Definition
-from cluster.mutes import Mute, muted_until
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.failure_policy import BREAKS_MAX, DOUBT_S, REFUSALS_MAX, STALLED_S, UNCLEAR_MAX, Evidence, FailurePolicy
+from cluster.helpers.failure_policy import (
+    BREAKS_MAX,
+    DOUBT_S,
+    REFUSALS_MAX,
+    STALLED_S,
+    UNCLEAR_MAX,
+    Evidence,
+    FailurePolicy,
+)
 
 
 def deliver(count, respond):

@@ -6,7 +6,7 @@ import pytest
 
 from cluster.config import ClientPort, Config
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.fence import Fence
+from cluster.membership.fence import Fence
 from cluster.messages import (
     COORDINATOR_PEER,
     ClientConnected,

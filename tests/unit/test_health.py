@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.health import Flow, broker_faults, faults_of, sink_flow, verdict_lines
+from cluster.health.verdict import Flow, broker_faults, faults_of, sink_flow, verdict_lines
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import pytest
 
 from cluster.client.filters import filter_text, has_rule
 from cluster.errors import FilterError
-from cluster.folding.subscription import read_subscription
-from cluster.past import Past, split_past, time_us
+from cluster.language.replay_clauses import Past, split_past, time_us
+from cluster.rules.subscription import read_subscription
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.connecting import local_client
+from actors.clients.service_login import local_client
 from actors.edge.broker import SingleProcessBroker
 from actors.web import users
 from actors.web.console import routes, sinks, watch

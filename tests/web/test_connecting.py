@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from actors import connecting
+from actors.clients import service_login
 from actors.listener.certificate_files import read_certificate
 from cluster.config import TlsFiles, config_from
 from cluster.errors import KittiwakeError
@@ -20,8 +20,8 @@ def authority(tmp_path):
 @pytest.fixture
 def log_in(tmp_path, monkeypatch):
     """Return a function that logs the web server in at a TLS port with a given certificate, or raises."""
-    monkeypatch.setattr(connecting, "read_run_file", lambda _: None)
-    monkeypatch.setattr(connecting, "CONNECT_S", 60)
+    monkeypatch.setattr(service_login, "read_run_file", lambda _: None)
+    monkeypatch.setattr(service_login, "CONNECT_S", 60)
     (tmp_path / "web.secret").write_text("the-secret\n")
     tls = {"certificate": str(tmp_path / "server.pem"), "key": str(tmp_path / "server.key")}
 
@@ -38,9 +38,9 @@ def log_in(tmp_path, monkeypatch):
         async def status(_):
             return {"members": [{"client_address": f"0.0.0.0:{port.sockets[0].getsockname()[1]}"}]}
 
-        monkeypatch.setattr(connecting, "read_status", status)
+        monkeypatch.setattr(service_login, "read_status", status)
         async with await asyncio.start_server(connection_point, "127.0.0.1", 0, ssl=shown) as port:
-            attempt = asyncio.ensure_future(connecting.local_client(config))
+            attempt = asyncio.ensure_future(service_login.local_client(config))
             await asyncio.wait([attempt, hello], return_when=asyncio.FIRST_COMPLETED)
             attempt.cancel()
             with contextlib.suppress(asyncio.CancelledError):

@@ -16,7 +16,7 @@ from actors.web.console.overview import cluster_screen, sample_of, size_screen
 from actors.web.console.sharing import SharedAnswers
 from autoscaler.controller import Entry
 from autoscaler.decision import Decision, LayerDecision
-from cluster.health import broker_faults
+from cluster.health.verdict import broker_faults
 from cluster.language import parse
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row

@@ -11,12 +11,12 @@ from playwright.async_api import expect
 
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.links.health import links_directory
-from actors.logs import LogHandler
+from actors.process.logs import LogHandler
 from actors.web.console import sinks, watch
-from cluster import health
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError
-from cluster.pipeline_status import PipelineReport, TableStatus
+from cluster.health import verdict as health
+from cluster.health.pipeline_status import PipelineReport, TableStatus
 from tests.support.cluster.uplink import Site
 from tests.support.sinks import Receiver, publish
 from tests.support.waiting import until

@@ -3,7 +3,7 @@
 import pytest
 from playwright.async_api import expect
 
-from cluster import health
+from cluster.health import verdict as health
 from tests.support.sinks import publish
 from tests.support.waiting import until
 from tests.support.web.browser import opened

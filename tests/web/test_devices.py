@@ -15,9 +15,9 @@ from actors.web.console.key import new_key
 from actors.web.site import Site
 from cluster.client import connect
 from cluster.config import config_from
-from cluster.devices import device_name, message_kind
 from cluster.mqtt.packets import PubackPacket, PublishPacket
 from cluster.output.rows import Row, table_of
+from cluster.payloads.device_messages import device_name, message_kind
 from cluster.testing import LocalCluster
 from cluster.users.permission import EVERYTHING_ALLOWED
 from cluster.wire.content import About, Content, content_attributes

@@ -19,11 +19,12 @@ from actors.web.console.alarms.records import RecordStore
 from actors.web.listening import check_files
 from actors.web.push import outbox, protocol, runner
 from actors.web.site import Site
-from cluster import connect, health
+from cluster import connect
 from cluster.config import Config
 from cluster.config.web import WebPush, WebSettings
 from cluster.coordinator import sinks
 from cluster.errors import ConfigError, RejectedError
+from cluster.health import verdict as health
 from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker
 from tests.support.sinks import FAST_RETRY_S, Receiver

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from actors import connecting
+from actors.clients import service_login
 from actors.commands.certificates import new_certificates
 from actors.storage.users_file import write_users
 from actors.web import feed, files
@@ -190,7 +190,7 @@ async def test_without_a_cluster_the_map_shows_the_history_and_it_is_connected_o
         monkeypatch.setattr(module, name, 0.05)
     write(tmp_path, [reading(0, 5)])
     config = config_from({"data_directory": str(tmp_path), "output": {"path": "output"}})
-    site = Site(config, lambda: connecting.local_client(config))
+    site = Site(config, lambda: service_login.local_client(config))
     async with LocalCluster() as cluster, served(site) as url, aiohttp.ClientSession(url) as http:
         async with await asking(http) as websocket:
             await stations_become(websocket, {"Retiro"})

@@ -36,9 +36,9 @@ from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import WebSettings
 from cluster.errors import KittiwakeError, RefusedError
+from cluster.helpers.quota import Quota
 from cluster.helpers.timestamps import iso_text
-from cluster.past import NOW, Past, past_of, split_past, with_past
-from cluster.quota import Quota
+from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
 
 HEARTBEAT_S = 15.0
 """Interval of the writes that keep proxies from closing an idle stream, and of the checks of its login."""

@@ -12,7 +12,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from actors.connecting import internal_client
+from actors.clients.service_login import internal_client
 from actors.web.console.key import read_key
 from actors.web.sessions import AccessDenied, Session, Sessions
 from actors.web.site import Site

@@ -1,6 +1,6 @@
 """The console's first screen: the health verdict, and a summary of each part through which the data pass.
 
-The verdict itself is `cluster/health.py`. Its texts name the sinks, conditions and clients of all tenants, so a
+The verdict itself is `cluster/health/verdict.py`. Its texts name the sinks, conditions and clients of all tenants, so a
 restricted user gets only fixed sentences about what concerns that user.
 """
 
@@ -15,7 +15,7 @@ from actors.web.console.access import Caller, error_text
 from actors.web.console.requests import Body, Route
 from actors.web.console.watch import ClusterWatch
 from cluster.errors import KittiwakeError
-from cluster.health import faults_in, faults_of, warnings_in
+from cluster.health.verdict import faults_in, faults_of, warnings_in
 from cluster.messages.documents import ClusterStatus, Document
 from cluster.users.names import owner_of
 

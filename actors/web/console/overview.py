@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from actors.status_text import (
+from actors.monitoring.status_text import (
     OVERLOADED,
     change_of,
     grid_change,
@@ -18,7 +18,7 @@ from actors.status_text import (
     worker_uses,
 )
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
-from cluster.health import faults_in, warnings_in
+from cluster.health.verdict import faults_in, warnings_in
 from cluster.helpers.quantities import duration_text, plural
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
 from cluster.messages.documents import ClientList, ClusterStatus, Document, MatcherGrid, OperationStatus

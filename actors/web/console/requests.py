@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
-from actors.logs import AUDIT
+from actors.process.logs import AUDIT
 from actors.web.console.access import ROLE, Caller, Forbidden
 from actors.web.guard import visitor_address
 from cluster.messages.documents import Document

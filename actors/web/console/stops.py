@@ -3,7 +3,7 @@
 There are five stages, called stops, from published to consumed.
 
 There are two sources of evidence. The row in the matched output records which subscriptions matched at the time. The
-connection point reports the state of recent notifications (`cluster/verdict.py`). A stage without evidence is
+connection point reports the state of recent notifications (`cluster/language/why.py`). A stage without evidence is
 `unknown`.
 """
 
@@ -16,8 +16,8 @@ from actors.web.console.publications import Recipients, SeenPublication
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.encoding import decode_normal
 from cluster.language.normal import GeoAtom
+from cluster.language.why import progress_of
 from cluster.messages.documents import Document, SubscriptionFacts, WhyAnswer
-from cluster.verdict import progress_of
 
 STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
 _CAUSES: Final = {

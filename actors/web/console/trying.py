@@ -16,13 +16,13 @@ from actors.web.console.publications import SeenPublication, pages_backwards
 from cluster.client import Client, Notification
 from cluster.config import Config
 from cluster.errors import FilterError
-from cluster.folding.query import Query
-from cluster.folding.subscription import read_subscription
 from cluster.helpers.turns import in_turns
 from cluster.language import Filter, parse
 from cluster.language.fitting import Seen, fit_of
 from cluster.language.limits import FilterLimits
 from cluster.messages.documents import Document
+from cluster.rules.parsed import Query
+from cluster.rules.subscription import read_subscription
 
 SAMPLE_ROWS: Final = 10_000
 SAMPLE_BYTES: Final = 32 << 20

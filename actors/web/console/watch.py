@@ -8,7 +8,7 @@ import time
 from collections import deque
 from typing import Final
 
-from actors.admin_client import open_admin
+from actors.clients.admin_client import open_admin
 from actors.edge.control import uplink_report
 from actors.links.health import link_flows, with_link_faults
 from actors.web.console.overview import FAILING, LoadSample, cluster_screen, sample_of, size_screen
@@ -17,7 +17,7 @@ from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.config.sinks import SESSION_PREFIX
 from cluster.errors import KittiwakeError
-from cluster.health import Flow
+from cluster.health.verdict import Flow
 from cluster.messages.documents import ClientList, ClusterStatus, Document
 
 FRESH_S = 0.9

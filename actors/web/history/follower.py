@@ -34,7 +34,7 @@ from actors.web.users import KnownUsers, Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
-from cluster.reading_time import EDGE_TIME
+from cluster.payloads.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
 from cluster.readings.reading import Reading, ReadingColumns
 from cluster.users.permission import Permission

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 
 from actors.web.portal.series import Measurement
-from cluster.devices import READING, message_kind
 from cluster.language.normal import Value
+from cluster.payloads.device_messages import READING, message_kind
 from cluster.readings.limits import Limits, label_of
 from cluster.readings.reading import ReadingColumns, readings_of
 

@@ -24,7 +24,7 @@ from actors.web.portal.series import HoursNeeded
 from actors.web.portal.stations import MapLimit, Stations
 from cluster.config import WebSettings
 from cluster.errors import RefusedError
-from cluster.quota import Quota
+from cluster.helpers.quota import Quota
 
 PICTURES_MAX = 200
 """Maximum number of distinct open map queries.

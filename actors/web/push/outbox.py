@@ -28,10 +28,10 @@ from actors.web.push.protocol import PushSender
 from actors.web.push.records import NOT_CHOSEN, SENT, WAITING, Phone, PushedAlarm, PushRecords
 from cluster.client import Notification
 from cluster.errors import RefusedError, RejectedError
-from cluster.failure_policy import FailurePolicy
-from cluster.health import PUSH_SINK
+from cluster.health.verdict import PUSH_SINK
+from cluster.helpers.failure_policy import FailurePolicy
+from cluster.helpers.quota import Quota, with_reserve
 from cluster.helpers.turns import Turn, in_turns
-from cluster.quota import Quota, with_reserve
 
 PHONES_MAX = 10_000
 ALARMS_MAX = 10_000

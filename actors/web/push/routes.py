@@ -30,7 +30,7 @@ from actors.web.site import Site
 from actors.web.visitors import VISITORS, json_response, refusal
 from cluster.config.web import WebPush
 from cluster.errors import KittiwakeError, RefusedError
-from cluster.quota import Quota
+from cluster.helpers.quota import Quota
 
 PUSH = web.AppKey("push", PushRunner)
 PER_MINUTE = 20_000

@@ -16,8 +16,8 @@ from typing import Any
 
 import msgspec
 
-from actors.admin_client import open_admin
-from actors.connecting import internal_client
+from actors.clients.admin_client import open_admin
+from actors.clients.service_login import internal_client
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, Consumer, Progress
 from actors.sinks.muting import MutingDestination
@@ -35,7 +35,7 @@ from cluster.config.sinks import SESSION_VARIABLE, Sink
 from cluster.config.web import WebPush
 from cluster.coordinator.sinks import PUSH_CLIENT_ID
 from cluster.errors import KittiwakeError, SessionError
-from cluster.health import PUSH_SINK
+from cluster.health.verdict import PUSH_SINK
 
 TICK_S = 1.0
 """Interval for storing which messages are sent, reading the users, reporting, and starting again."""

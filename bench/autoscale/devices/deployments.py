@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from actors.admin_client import open_admin
+from actors.clients.admin_client import open_admin
 from actors.storage.users_file import write_users
 from bench.common.brokers import THIS_CHECKOUT, command_process
 from bench.common.certificates import certificates

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from actors.status_text import worker_uses
+from actors.monitoring.status_text import worker_uses
 from autoscaler.controller import KEPT
 from autoscaler.explain import text_of
 from autoscaler.inputs.signals import WORKER

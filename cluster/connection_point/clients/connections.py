@@ -25,9 +25,9 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.health import OPEN_FILES
+from cluster.health.verdict import OPEN_FILES
+from cluster.helpers.quota import may_take
 from cluster.messages.ids import SESSION_MASK
-from cluster.quota import may_take
 from cluster.users.gate import Gate
 from cluster.wire import frames
 from cluster.wire.frames import Bye

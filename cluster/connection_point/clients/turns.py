@@ -13,12 +13,12 @@ from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.clients.connections import LOST, Connections
 from cluster.connection_point.clients.traces import trace_frame
 from cluster.connection_point.records import TURN_US, Connection, Refusal
+from cluster.connection_point.retained.service import Validity
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
-from cluster.connection_point.valid.validity import Validity
 from cluster.errors import CodecError
 from cluster.messages import Again
 from cluster.wire.codec import decode_client_frame

@@ -23,6 +23,7 @@ from cluster.connection_point.delivery.split_messages import SplitMessages, is_m
 from cluster.connection_point.journal import Journal, RemovePublisher, Took
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
+from cluster.connection_point.retained.initial import admitted
 from cluster.connection_point.rules.conditions.audience import (
     SummaryAudience,
     addressed,
@@ -31,11 +32,10 @@ from cluster.connection_point.rules.conditions.audience import (
     takes_results_only,
     without_internal,
 )
-from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.valid.initial import admitted
 from cluster.messages import Deliver
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.sequences import Key, Watermarks

@@ -19,13 +19,13 @@ from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import DurableSession
-from cluster.connection_point.migration.fold_moves import FoldMoves
+from cluster.connection_point.migration.rule_moves import FoldMoves
 from cluster.connection_point.records import Session
+from cluster.connection_point.retained.initial_delivery import InitialDelivery
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.wire.frames import Bye
 
 DROP_REPORT_MS = 100

@@ -19,12 +19,12 @@ from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.marks import matches_of
 from cluster.connection_point.records import Session
 from cluster.errors import PolicyError
-from cluster.folding.query_parser import parse_key
-from cluster.folding.subscription import read_subscription
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import GroupMember
 from cluster.mqtt.subscribing import carried_text
 from cluster.mqtt.subscription_text import SHARED
+from cluster.rules.parser import parse_key
+from cluster.rules.subscription import read_subscription
 from cluster.wire.frames import SHARED_POLICY
 from cluster.wire.results import NAME_ATTRIBUTE
 

@@ -2,8 +2,8 @@
 
 A session belongs to one connection point, its *home*, and is stored in the file of that slot. Terms:
 
-    position     a notification's sequence number in the session; it starts at 1 and never changes
-    unsettled    not yet acknowledged or removed; kept in memory and on disk, and sent again on the next connection
+    position           a notification's sequence number in the session; it starts at 1 and never changes
+    unsettled          not yet acknowledged or removed; kept in memory and on disk, and sent again on the next connection
     in flight    unsettled and sent on the current connection; limited by the client's window and in bytes
 
 The guarantees follow from the order of disk writes:
@@ -20,22 +20,22 @@ duplicate without the flag, and receives at most one window of duplicates.
 
 Each file uses only those above it:
 
-    entries              a notification's representation in the queue, on disk and in a frame
-    queue                the unsettled notifications, and the settled positions
-    places               positions reserved for a new subscription's valid publications
-    delivery_progress    the send order, the notifications in flight, and delivery counts
-    losses               removed notifications that the client has not been notified of
-    settlement           acknowledgements, dead letters, the quota and closed subscriptions
-    shelf                the notifications of subscriptions that the client has set aside
-    unread               moves notifications between the queue and the shelf
-    marks                deduplication for a session that has moved to another home
-    recent_publishers    the publishers whose marks a session takes along when it moves
-    state                the serialised session state
-    session              `DurableSession`, the facade over the files above
-    resident_sessions    the durable sessions of one connection point
-    deadlines            which of them to check for expiry in each second
-    durable_sessions     their lifecycle: create, restore, attach, detach, end
-    operator_requests    resends dead letters, and ends the sessions of removed sinks
+    entries            a notification's representation in the queue, on disk and in a frame
+    queue              the unsettled notifications, and the settled positions
+    reservations       positions reserved for a new subscription's valid publications
+    delivery_progress  the send order, the notifications in flight, and delivery counts
+    losses             removed notifications that the client has not been notified of
+    settlement         acknowledgements, dead letters, the quota and closed subscriptions
+    paused_queue       the notifications of subscriptions that the client has set aside
+    unread             moves notifications between the queue and the shelf
+    marks              deduplication for a session that has moved to another home
+    recent_publishers  the publishers whose marks a session takes along when it moves
+    state              the serialised session state
+    session            `DurableSession`, the facade over the files above
+    resident_sessions  the durable sessions of one connection point
+    deadlines          which of them to check for expiry in each second
+    durable_sessions   their lifecycle: create, restore, attach, detach, end
+    operator_requests  resends dead letters, and ends the sessions of removed sinks
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ from cluster.connection_point.durable.entries import (
     OwedNotification,
     StoredNotification,
 )
-from cluster.connection_point.durable.places import RESERVED
 from cluster.connection_point.durable.queue import SharedUsage
+from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.session import DurableSession
 
 __all__ = [

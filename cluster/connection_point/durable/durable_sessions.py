@@ -24,14 +24,14 @@ from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import NO_OUTBOX, Refusal, Session
-from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.context.filters import ContextFilters
-from cluster.connection_point.valid.validity import Validity
 from cluster.language.context import names_in
 from cluster.messages import (
     ACCESS_POINT,

@@ -3,7 +3,7 @@
 It also tracks which positions are *settled*, meaning acknowledged or removed.
 
 Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's valid publications
-(`places.py`). Settled positions are stored as a low watermark plus ranges above it.
+(`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
 from cluster.connection_point.journal import Append, Discard, Write
 from cluster.helpers.empty import NO_LIST, NO_SET
-from cluster.quota import may_take
+from cluster.helpers.quota import may_take
 from cluster.users.names import sharer_of
 from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Ranges

@@ -12,7 +12,7 @@ from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
-from cluster.quota import may_take, with_reserve
+from cluster.helpers.quota import may_take, with_reserve
 from cluster.users.names import owner_of, sharer_of
 
 

@@ -27,11 +27,11 @@ from cluster.connection_point.durable.entries import (
 )
 from cluster.connection_point.durable.losses import DAMAGED, Losses
 from cluster.connection_point.durable.marks import SessionMarks
-from cluster.connection_point.durable.places import RESERVED, Places
+from cluster.connection_point.durable.paused_queue import Shelf
 from cluster.connection_point.durable.queue import Share, SharedUsage, UnsettledQueue
 from cluster.connection_point.durable.recent_publishers import RecentPublishers
+from cluster.connection_point.durable.reservations import RESERVED, Places
 from cluster.connection_point.durable.settlement import Settlement
-from cluster.connection_point.durable.shelf import Shelf
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.durable.unread import UnreadSubscriptions
 from cluster.connection_point.journal import (
@@ -46,7 +46,7 @@ from cluster.connection_point.journal import (
     SaveSubscription,
     Write,
 )
-from cluster.connection_point.valid.initial import Initial
+from cluster.connection_point.retained.initial import Initial
 from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
 from cluster.messages import ValidPublication

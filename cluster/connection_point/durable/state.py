@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from cluster.connection_point.durable.losses import Unreported
-from cluster.connection_point.durable.places import Given, Placed
 from cluster.connection_point.durable.recent_publishers import digest_of
+from cluster.connection_point.durable.reservations import Given, Placed
 from cluster.wire.mqtt_state import MqttState
 
 

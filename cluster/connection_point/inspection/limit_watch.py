@@ -1,4 +1,4 @@
-"""Warns in the log and in the health verdict (`cluster/health.py`) before a connection point reaches a limit.
+"""Warns in the log and in the health verdict (`cluster/health/verdict.py`) before a connection point reaches a limit.
 
 Of the limits that apply to each session or rule, only those are checked that have been active since the last check, or
 were near their limit then. The cost therefore does not grow with the number of idle sessions.
@@ -15,7 +15,15 @@ from cluster.conditions.parts import part_of
 from cluster.config import Config
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.parts import Parts
-from cluster.health import MEMORY, NEAR_PERCENT, OF_CLIENT, QUOTA_LIMIT_GAUGE, QUOTA_USED_GAUGE, RECENT_S, LimitUse
+from cluster.health.verdict import (
+    MEMORY,
+    NEAR_PERCENT,
+    OF_CLIENT,
+    QUOTA_LIMIT_GAUGE,
+    QUOTA_USED_GAUGE,
+    RECENT_S,
+    LimitUse,
+)
 from cluster.messages import Log
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 

@@ -5,7 +5,7 @@ The answer is a JSON document with up to two parts:
     subscriber    if the session is here: its state, its subscription, and its notification of the publication
     publisher     if the publisher is or recently was connected here: the progress of its publications
 
-`cluster/verdict.py` interprets the facts in the operator's process. It also evaluates the filter there, because the
+`cluster/language/why.py` interprets the facts in the operator's process. It also evaluates the filter there, because the
 publication's attributes are not known here and evaluation would take processor time from the clients.
 """
 
@@ -19,10 +19,10 @@ import msgspec
 
 from cluster.connection_point.delivery.queue.recent import Recent, columns_of, look
 from cluster.connection_point.interest.wishes import split_passive
-from cluster.folding.skips import Skip
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 from cluster.messages.documents import NotificationFacts, PublisherFacts, SubscriberFacts, SubscriptionFacts, WhyFacts
+from cluster.rules.skips import Skip
 from cluster.wire.results import publisher_of
 
 if TYPE_CHECKING:

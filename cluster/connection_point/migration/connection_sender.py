@@ -19,10 +19,10 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.migration.client_departure import ClientDeparture
-from cluster.connection_point.migration.fold_moves import moved_rules
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.migration.release import STEP_MS, Release
+from cluster.connection_point.migration.rule_moves import moved_rules
 from cluster.connection_point.past.replay import NEVER_US
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.lifetimes import Lifetimes

@@ -30,14 +30,14 @@ from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.fold_resumption import FoldResumption
+from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.rules.rule_resumption import FoldResumption
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
-from cluster.connection_point.valid.validity import Validity
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,

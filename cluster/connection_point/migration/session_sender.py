@@ -34,7 +34,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.release import STEP_MS, Release, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.rules.fold_resumption import moved_folds
+from cluster.connection_point.rules.rule_resumption import moved_folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership

@@ -14,9 +14,9 @@ from cluster.config import Config
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.past.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules import fold_past
+from cluster.connection_point.rules import rule_past
 from cluster.connection_point.rules.conditions.audience import addressed, without_internal
-from cluster.connection_point.rules.folds import NOTHING, Folds
+from cluster.connection_point.rules.runner import NOTHING, Folds
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
@@ -81,7 +81,7 @@ class Feeding:
 
     def _deliver(self, session: Session, replay: Replay, chunk: Chunk) -> None:
         if replay.number in session.folds:
-            fold_past.take_past(self._folds, session, replay, chunk)
+            rule_past.take_past(self._folds, session, replay, chunk)
         elif session.durable is not None:
             # MQTT would show the flag as the retain flag.
             session.durable.push(chunk, given=not replay.cursor.is_caught_up and session.durable.mqtt is None)

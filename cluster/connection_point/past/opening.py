@@ -10,8 +10,8 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.timestamps import iso_text
+from cluster.language.replay_clauses import NOW, Past, time_us
 from cluster.messages import PastRead, StoredSince
-from cluster.past import NOW, Past, time_us
 from cluster.wire.frames import INITIAL_NONE, SHARED_POLICY, Subscribe
 
 AHEAD_US = 60_000_000

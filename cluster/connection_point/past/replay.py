@@ -16,8 +16,8 @@ import msgspec
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.journal import Journal, SaveFold, Write
+from cluster.language.replay_clauses import Past
 from cluster.messages import Offsets
-from cluster.past import Past
 from cluster.wire.frames import Done
 from cluster.wire.sequences import Key, Watermarks
 

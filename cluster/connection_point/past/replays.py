@@ -33,8 +33,8 @@ from cluster.connection_point.past.replay import (
     SavedPosition,
 )
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules import fold_past
-from cluster.connection_point.rules.folds import NOTHING, Folds
+from cluster.connection_point.rules import rule_past
+from cluster.connection_point.rules.runner import NOTHING, Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -42,10 +42,10 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
-from cluster.health import BACKLOG_GAUGES
+from cluster.health.verdict import BACKLOG_GAUGES
+from cluster.language.replay_clauses import NOW, Past, split_past
 from cluster.messages import Again, CutDone, Log, Offsets, PastRead, ReadPast, StoredSince
 from cluster.messages.ids import SESSION_MASK, subscription_id
-from cluster.past import NOW, Past, split_past
 from cluster.wire import columns, frames
 from cluster.wire.sequences import Key
 
@@ -490,7 +490,7 @@ class Replays:
         cursor = checkpoint.cursor
         is_over = checkpoint.is_cut and cursor.time_us >= cursor.before_us
         if checkpoint.is_cut:
-            fold_past.reach_cut(
+            rule_past.reach_cut(
                 self._folds, session, replay, cursor.before_us if is_over else cursor.time_us, is_over=is_over
             )
             if replay.is_live:  # otherwise the backlog may still repeat publications from below the cut

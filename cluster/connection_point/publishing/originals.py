@@ -7,7 +7,7 @@ it splits the original again, and uses it only if that gives exactly the publish
 from __future__ import annotations
 
 from cluster.config import ClientLimits
-from cluster.connection_point.valid.valid import attributes_of, well_formed
+from cluster.connection_point.retained.store import attributes_of, well_formed
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.topics import is_reserved, is_topic
 from cluster.payloads.decoded import TooManyReadingsError

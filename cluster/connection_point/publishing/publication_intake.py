@@ -36,22 +36,22 @@ from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publish_permissions import REFUSED, RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.records import Connection, Refusal, Session
+from cluster.connection_point.retained.in_flight import RecentValues
+from cluster.connection_point.retained.replacing import Permits
+from cluster.connection_point.retained.service import Validity
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.valid.in_flight import RecentValues
-from cluster.connection_point.valid.replacing import Permits
-from cluster.connection_point.valid.validity import Validity
 from cluster.errors import NotPermittedError
-from cluster.folding import summary
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
-from cluster.messages.valid import KeyHolder
+from cluster.messages.retained import KeyHolder
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import Reading
 from cluster.payloads.decoded import READINGS_MAX
+from cluster.rules import summary
 from cluster.users.names import owner_of
 from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames

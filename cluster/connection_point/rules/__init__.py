@@ -1,15 +1,15 @@
-"""Runs subscription rules and named conditions in a connection point. The rule logic itself is in `cluster/folding/`.
+"""Runs subscription rules and named conditions in a connection point. The rule logic itself is in `cluster/rules/`.
 
-folds                feeds matches to rules, drives their clock, and queues their results
-fold_budgets         limits the keys and memory of rules
-fold_past            runs a rule on stored publications
-result_chunks        encodes results as notifications
-retirement           deletes a device's state from rules
-folded_subscription  one subscription's rule state and backlog
-fold_store           persists the rule state of durable sessions
-fold_resumption      restores rule state after a crash or a migration
-forwarders           asks gateways and links for the progress that timers wait for
-skip_notices         counts and reports the readings that rules skip
-session_rules        per-session state for migrating the rules of non-durable sessions
-conditions/          hosts the runners of named conditions and shared rules
+runner             feeds matches to rules, drives their clock, and queues their results
+rule_budgets       limits the keys and memory of rules
+rule_past          runs a rule on stored publications
+result_chunks      encodes results as notifications
+retirement         deletes a device's state from rules
+rule_subscription  one subscription's rule state and backlog
+rule_store         persists the rule state of durable sessions
+rule_resumption    restores rule state after a crash or a migration
+forwarders         asks gateways and links for the progress that timers wait for
+skip_notices       counts and reports the readings that rules skip
+session_rules      per-session state for migrating the rules of non-durable sessions
+conditions/        hosts the runners of named conditions and shared rules
 """

@@ -1,4 +1,4 @@
-"""Asks gateways and links how far they have delivered, for the timers that wait for that (`folding/forwarded.py`).
+"""Asks gateways and links how far they have delivered, for the timers that wait for that (`cluster/rules/forwarded.py`).
 
     the rule's connection point  -- FindProgress -->  all connection points  -- AskProgress -->  the forwarder
     all connection points        <-- FoundProgress --  its connection point  <-- Progress -----  once it has caught up
@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.rules.folded_subscription import FoldedSubscription
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output

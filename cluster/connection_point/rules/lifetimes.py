@@ -12,7 +12,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 
 from cluster.connection_point.records import Session
-from cluster.folding.subscription import read_lifetime, with_start
+from cluster.rules.subscription import read_lifetime, with_start
 
 HEAP_SLACK = 64
 """The heap is rebuilt, to drop the entries of closed subscriptions, when it exceeds 2 * lifetimes + this number."""

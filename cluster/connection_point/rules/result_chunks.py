@@ -6,8 +6,8 @@ import msgspec
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.state.counters import Counters
-from cluster.folding.keys import key_values
-from cluster.folding.rows import RuleResult
+from cluster.rules.keys import key_values
+from cluster.rules.rows import RuleResult
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 from cluster.wire.frames import Facts

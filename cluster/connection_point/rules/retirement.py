@@ -5,8 +5,8 @@ from __future__ import annotations
 from cluster.conditions.definition import check_device
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folded_subscription import FoldedSubscription
-from cluster.connection_point.rules.folds import ROW_US, Folds, is_migrating
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription
+from cluster.connection_point.rules.runner import ROW_US, Folds, is_migrating
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.errors import RefusedError

@@ -1,6 +1,6 @@
 """The state that a non-durable session keeps about its rules, mainly for migration to another connection point.
 
-See `migration/fold_moves.py`.
+See `migration/rule_moves.py`.
 """
 
 from __future__ import annotations

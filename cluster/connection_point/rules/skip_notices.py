@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folded_subscription import FoldedSubscription, SkipNotice
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription, SkipNotice
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import SKIPPED_FOR, Counters
 from cluster.connection_point.state.membership import Membership

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from cluster.connection_point.delivery.queue.outbox import REASONS
-from cluster.folding import skips
+from cluster.rules import skips
 
 Counters = dict[str, int]
 

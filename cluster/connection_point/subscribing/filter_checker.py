@@ -18,15 +18,15 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.errors import FilterError
-from cluster.folding.needs import fit_with_rule
-from cluster.folding.query import Query
-from cluster.folding.subscription import read_subscription
 from cluster.language import Seen, decode_normal, encode_normal, fit_of
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NOTHING
 from cluster.language.normalise import Work
 from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
+from cluster.rules.needs import fit_with_rule
+from cluster.rules.parsed import Query
+from cluster.rules.subscription import read_subscription
 from cluster.wire import frames
 
 FRESH_MS = 1_000

@@ -18,16 +18,16 @@ from cluster.conditions.definition import (
     shared_form,
 )
 from cluster.errors import FilterError, RefusedError
-from cluster.folding.query import Query
-from cluster.folding.subscription import read_subscription
 from cluster.language import Filter, FilterLimits, encode_normal
 from cluster.language.context import names_in
 from cluster.language.filter import read_filter
 from cluster.language.normalise import Work
+from cluster.language.replay_clauses import age_us, split_past
 from cluster.language.text import template_of_text
 from cluster.language.tree import Tree
 from cluster.messages import Definition
-from cluster.past import age_us, split_past
+from cluster.rules.parsed import Query
+from cluster.rules.subscription import read_subscription
 from cluster.users.permission import Permission
 from cluster.wire.frames import Define
 

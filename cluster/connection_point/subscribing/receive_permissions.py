@@ -24,7 +24,7 @@ from cluster.connection_point.delivery.guard import CLOCKS_US, Guard
 from cluster.connection_point.delivery.shared_groups import follow_role
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
@@ -34,13 +34,13 @@ from cluster.connection_point.subscribing.context.filters import Filing
 from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_task import permitted_form
 from cluster.errors import FilterError
-from cluster.folding.subscription import is_shared, read_subscription
 from cluster.helpers.empty import NO_SET
 from cluster.language import encode_normal
 from cluster.language.filter import read_filter
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
+from cluster.rules.subscription import is_shared, read_subscription
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission

@@ -16,7 +16,9 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
-from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
@@ -28,12 +30,7 @@ from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
-from cluster.connection_point.valid.initial import Initial
-from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError, FilterNotPermittedError, PolicyError, RefusedError
-from cluster.folding.hints import never_true
-from cluster.folding.query import Query
-from cluster.folding.subscription import read_lifetime, read_subscription
 from cluster.language import decode_normal, encode_normal
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NOTHING
@@ -41,6 +38,9 @@ from cluster.language.normalise import Work
 from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.rules.hints import never_true
+from cluster.rules.parsed import Query
+from cluster.rules.subscription import read_lifetime, read_subscription
 from cluster.wire import frames
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, PASSIVE
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE

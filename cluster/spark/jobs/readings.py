@@ -1,6 +1,6 @@
 """Extracts sensor readings (station, quantity, time, value) from the matched output.
 
-This is the Spark version of the rules in `cluster.readings.reading` and `cluster.reading_time`.
+This is the Spark version of the rules in `cluster.readings.reading` and `cluster.payloads.reading_time`.
 
 Readings are assigned to hours and days by the column `moment`. If timestamps mark the end of the measured interval,
 `moment` is one microsecond earlier, so that midnight belongs to the previous day. `local` is `moment` in local time.
@@ -15,7 +15,15 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from cluster.helpers.timestamps import EARLIEST
-from cluster.reading_time import ARCHIVE_S, COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TEXT_TIME, TIME_OFFSET
+from cluster.payloads.reading_time import (
+    ARCHIVE_S,
+    COUNTER_MAX,
+    EDGE_TIME,
+    OFFSET_MAX_S,
+    ORIGIN_TIME,
+    TEXT_TIME,
+    TIME_OFFSET,
+)
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import any_of, number, text

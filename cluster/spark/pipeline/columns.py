@@ -7,8 +7,8 @@ import re
 from collections.abc import Mapping
 
 from cluster.config.pipeline import TableSettings
-from cluster.devices import FALLBACKS
 from cluster.errors import SparkError
+from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.text import CODE
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN

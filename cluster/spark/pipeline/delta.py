@@ -33,7 +33,7 @@ from cluster.errors import SparkError, newer_format
 from cluster.helpers.files import sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.remote_disk import RemoteDisk
-from cluster.reading_time import YEAR_1_S
+from cluster.payloads.reading_time import YEAR_1_S
 from cluster.spark.pipeline.columns import BATCH, FIXED, START, TEXT_MAP, TIME, VERSION, Columns
 from cluster.spark.pipeline.features import unwritable_features
 from cluster.spark.pipeline.files import DataFile

@@ -25,7 +25,7 @@ from cluster.language.text import tree_of_text
 from cluster.output import evaluate
 from cluster.output.reader import Log
 from cluster.output.subscribed import subscribed_rows
-from cluster.reading_time import STAMPS
+from cluster.payloads.reading_time import STAMPS
 from cluster.spark.filters import RESULT_MARKS
 from cluster.spark.pipeline import tuning
 from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared

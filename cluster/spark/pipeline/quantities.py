@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cluster.config.pipeline import TableSettings
-from cluster.devices import FALLBACKS
+from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.presets import CLOCKS
 from cluster.spark.pipeline.columns import BATCH, DECIMAL, DERIVED, FIXED, IDENTIFIER, RESCUED, Sources
 from cluster.spark.pipeline.state import State

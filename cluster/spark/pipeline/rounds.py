@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from pyspark.sql import SparkSession
 
 from cluster.config.pipeline import REJECTED_SUFFIX, PipelineSettings, TableSettings, aggregate_name
+from cluster.health.pipeline_status import TableStatus
 from cluster.output.disk import open_disk
 from cluster.output.errors import OutputError
 from cluster.output.reader import Log, log_on
-from cluster.pipeline_status import TableStatus
 from cluster.spark.pipeline import aggregates, upkeep
 from cluster.spark.pipeline.changes import read_published
 from cluster.spark.pipeline.delta import ConflictError, Table

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cluster.config.pipeline import TableSettings
-from cluster.devices import FALLBACKS, device_name
+from cluster.payloads.device_messages import FALLBACKS, device_name
 from cluster.spark.pipeline.columns import BATCH, FIXED, RESCUED, START, TEXT_MAP, TIME
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.periods import Grid, Integers

@@ -8,10 +8,10 @@ from functools import partial
 
 from cluster.config.pipeline import PipelineSettings, TableSettings, aggregate_name
 from cluster.errors import KittiwakeError, SparkError
+from cluster.health.pipeline_status import TableStatus
 from cluster.output.disk import open_disk
 from cluster.output.identity import shared_ends
 from cluster.output.reader import Log
-from cluster.pipeline_status import TableStatus
 from cluster.spark.pipeline.aggregates import is_current
 from cluster.spark.pipeline.columns import clashing
 from cluster.spark.pipeline.delta import Table

@@ -19,10 +19,10 @@ from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
 
 from cluster.config.pipeline import TableSettings
-from cluster.devices import FALLBACKS
 from cluster.language import tree
 from cluster.language.text import tree_of_text
-from cluster.reading_time import STAMPS
+from cluster.payloads.device_messages import FALLBACKS
+from cluster.payloads.reading_time import STAMPS
 from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import text
 from cluster.spark.devices import is_reading, name_part

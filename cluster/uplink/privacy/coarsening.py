@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
-from cluster.folding.keys import GridCell
 from cluster.helpers.timestamps import unambiguous_seconds_at
 from cluster.language.geo import is_place
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST
+from cluster.rules.keys import GridCell
 from cluster.uplink.privacy.names import Names
 from cluster.uplink.privacy.settings import Coarsen
 

@@ -22,11 +22,11 @@ from cluster.payloads.degrees import degrees_of
 from cluster.payloads.flattening import NAME_KEYS
 from cluster.payloads.mapping import ValueMapping
 from cluster.payloads.reader import PayloadReader
+from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.payloads.rules import TopicMeaning
 from cluster.payloads.sharing import Described
 from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import number_if_obvious, number_if_possible
-from cluster.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.uplink.privacy.names import Names, value_path
 from cluster.uplink.reading import Reading
 from cluster.wire.split import is_reading_payload

@@ -17,10 +17,6 @@ from msgspec.structs import replace
 from cluster.conditions.runner import generation_of
 from cluster.config import Config
 from cluster.errors import FilterError
-from cluster.folding.keys import PublisherKey
-from cluster.folding.needs import key_needs, value_needs
-from cluster.folding.query import Query
-from cluster.folding.query_parser import parse_query
 from cluster.language.covering import covers
 from cluster.language.filter import parse
 from cluster.language.limits import WIDEST_LIMITS
@@ -28,6 +24,10 @@ from cluster.language.normal import ABSENT, GeoAtom, Kinds, OneOf
 from cluster.language.printer import text_of
 from cluster.language.tree import And, Not, Tree, all_of
 from cluster.messages import Definition
+from cluster.rules.keys import PublisherKey
+from cluster.rules.needs import key_needs, value_needs
+from cluster.rules.parsed import Query
+from cluster.rules.parser import parse_query
 from cluster.uplink.privacy.copies import TOPIC, is_named_by_data
 from cluster.uplink.privacy.names import Names, value_path
 from cluster.uplink.privacy.settings import PrivacySettings

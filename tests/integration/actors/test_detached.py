@@ -11,10 +11,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from actors import admin_client, cluster_services, detached
-from actors.admin_client import open_admin, read_status
-from actors.cluster_services import ClusterServices
+from actors.clients import admin_client
+from actors.clients.admin_client import open_admin, read_status
 from actors.commands.choosing import chosen_url
+from actors.lifecycle import cluster_services, detached
+from actors.lifecycle.cluster_services import ClusterServices
 from actors.startup import run_record
 from actors.startup.run_files import RunFile, read_run_file, run_path
 from actors.startup.run_record import LAUNCH, NotRunning, launch_lock, read_record

@@ -10,9 +10,9 @@ import re
 import aiomqtt
 import pytest
 
-from actors import logs
 from actors.commands.trace import follow
-from actors.logs import Info, announce, log, logging_to_stderr, report
+from actors.process import logs
+from actors.process.logs import Info, announce, log, logging_to_stderr, report
 from cluster.client import connect
 from cluster.config.logs import LogSettings
 from cluster.connection_point.clients import client_events, trace_buffer, traces

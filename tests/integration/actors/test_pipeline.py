@@ -21,8 +21,8 @@ from actors.pipeline.supervisor import supervised_pipeline
 from cluster.config import LOCAL_OUTPUT, config_from, load_config
 from cluster.config.changes import fingerprints
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.health import faults_of, pipeline_flows
-from cluster.pipeline_status import ExportStatus, PipelineReport, TableStatus
+from cluster.health.pipeline_status import ExportStatus, PipelineReport, TableStatus
+from cluster.health.verdict import faults_of, pipeline_flows
 from cluster.spark.pipeline.changes import Position
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation

@@ -18,12 +18,12 @@ import yaml
 from click.testing import CliRunner
 
 from actors import launch
-from actors import reloading as module
 from actors.cli import main
 from actors.commands.broker import started_file
 from actors.edge.broker import single_process_broker
 from actors.edge.settings import load_edge_settings
 from actors.edge.site import Site
+from actors.lifecycle import reloading as module
 from actors.sinks.supervisor import running_sinks
 from actors.startup.local_ray import UnsuitableRay
 from actors.storage.store import CoordinatorStore, store_path

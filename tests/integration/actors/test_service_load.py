@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors import service_load
+from actors.clients import service_load
 from actors.edge.broker import single_process_broker
 from actors.web.console.overview import cluster_screen
 from cluster.config import config_from

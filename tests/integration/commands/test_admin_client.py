@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from actors.admin_client import admin_of
+from actors.clients.admin_client import admin_of
 from actors.runtime.transport import LaneProtocol
 from actors.startup.run_files import RunFile
 from actors.storage.lease import CoordinatorAddress, run_id, write_alive_file

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from actors.connecting import read_secret
+from actors.clients.service_login import read_secret
 from actors.storage import shared_store
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document, open_store, read_document

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from actors import reloading
+from actors.lifecycle import reloading
 from cluster import connect
 from tests.support.brokers.edge import edge_broker, edge_config
 from tests.support.conversation import conversation

@@ -9,7 +9,8 @@ from click.testing import CliRunner
 from actors.cli import main
 from actors.commands import link as command
 from actors.links.running import running_link
-from cluster import connect, health
+from cluster import connect
+from cluster.health import verdict as health
 from tests.support.brokers.edge import edge_broker
 from tests.support.brokers.links import linked, publish, subscribed
 from tests.support.conversation import conversation

@@ -6,9 +6,9 @@ import pytest
 
 from bench.fleet.mixed import MixedFleet
 from cluster import connect
-from cluster.devices import device_name, message_kind
 from cluster.mqtt.packets import Properties, Will
 from cluster.output.reader import open_log
+from cluster.payloads.device_messages import device_name, message_kind
 from cluster.payloads.presets import PRESETS
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.gateway import gateway

@@ -10,8 +10,8 @@ import asyncio
 from collections import defaultdict
 
 from cluster.connection_point.rules.conditions import divisions
-from cluster.folding.keys import ALL_BUCKETS, BUCKETS
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER
+from cluster.rules.keys import ALL_BUCKETS, BUCKETS
 from cluster.wire.results import publisher_of
 from tests.sim.client import require
 

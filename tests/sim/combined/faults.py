@@ -12,8 +12,8 @@ from itertools import permutations
 from typing import get_args
 
 from cluster.connection_point import journal
+from cluster.membership.member import DOWNSTREAM
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, MATCHER, ClientClosed, Died
-from cluster.role import DOWNSTREAM
 from tests.sim.client import require
 
 TYPICAL_WRITES = {

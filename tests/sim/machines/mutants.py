@@ -9,7 +9,7 @@ from __future__ import annotations
 from unittest.mock import patch
 
 from cluster.connection_point.delivery.run_tokens import RunTokens
-from cluster.fence import Fence
+from cluster.membership.fence import Fence
 from tests.sim.machines.store import Store
 
 MUTANTS = {

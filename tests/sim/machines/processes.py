@@ -7,8 +7,8 @@ from collections import deque
 from cluster import messages as m
 from cluster.coordinator.lease import RENEW_MS
 from cluster.coordinator.machine import Coordinator
-from cluster.fence import Fence
-from cluster.role import Role, make_machine
+from cluster.membership.fence import Fence
+from cluster.membership.member import Role, make_machine
 from tests.sim.client import require
 
 OVERDUE_MS = 250

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from actors.admin_client import admin_of
+from actors.clients.admin_client import admin_of
 from actors.runtime.lanes import PeerLink
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator, start_role
@@ -22,6 +22,7 @@ from actors.startup.run_files import RunFile
 from actors.storage.store import CoordinatorStore
 from cluster.config import ClientPort, Config, Layers, Timing
 from cluster.coordinator.machine import Coordinator
+from cluster.membership.member import Role
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -36,7 +37,6 @@ from cluster.messages import (
     SpawnFailed,
     Tick,
 )
-from cluster.role import Role
 
 LOOPBACK = "127.0.0.1"
 SECRET = secrets.token_bytes(32)

@@ -1,6 +1,6 @@
 """Reads the health verdict in tests."""
 
-from cluster.health import broker_faults
+from cluster.health.verdict import broker_faults
 
 
 def waiting_lines(status):

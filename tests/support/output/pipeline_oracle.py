@@ -15,14 +15,14 @@ import psycopg
 import pyarrow as pa
 from deltalake import DeltaTable
 
-from cluster.devices import FALLBACKS, device_name
 from cluster.errors import KittiwakeError
 from cluster.language.filter import parse
 from cluster.output.disk import open_disk
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
+from cluster.payloads.device_messages import FALLBACKS, device_name
+from cluster.payloads.reading_time import YEAR_1_S, reading_time_s
 from cluster.payloads.text import number_if_obvious
-from cluster.reading_time import YEAR_1_S, reading_time_s
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.status import read_status

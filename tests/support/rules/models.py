@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from cluster.folding.fold import Fold
-from cluster.folding.query_parser import parse_query
-from cluster.folding.rows import Arrival, RuleResult
+from cluster.rules.parser import parse_query
+from cluster.rules.rows import Arrival, RuleResult
+from cluster.rules.running import Fold
 
 SECOND = 1_000_000
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
-from cluster.folding.fold import Fold
-from cluster.folding.keys import key_values
-from cluster.folding.query import Query
-from cluster.folding.query_parser import parse_query
-from cluster.folding.rows import Arrival, FoldLimits, RuleResult
 from cluster.language import parse
+from cluster.rules.keys import key_values
+from cluster.rules.parsed import Query
+from cluster.rules.parser import parse_query
+from cluster.rules.rows import Arrival, FoldLimits, RuleResult
+from cluster.rules.running import Fold
 
 SECOND = 1_000_000
 GRACE = 2 * SECOND

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from actors.background import give_way
+from actors.process.priority import give_way
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="time slices are Linux's")

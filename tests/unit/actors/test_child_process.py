@@ -2,7 +2,7 @@
 
 import signal
 
-from actors import child_process, release
+from actors.process import child_process, release
 from tests.support.conversation import conversation
 from tests.support.waiting import until
 

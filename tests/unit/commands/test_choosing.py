@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.admin_client
+import actors.clients.admin_client
 import cluster.client
 from actors.cli import main
 from actors.startup.run_files import RunFile, write_run_file
@@ -36,7 +36,7 @@ def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         folders.append(config.directory.name)
         return Admin()
 
-    monkeypatch.setattr(actors.admin_client, "open_admin", open_admin)
+    monkeypatch.setattr(actors.clients.admin_client, "open_admin", open_admin)
     return folders
 
 

@@ -20,18 +20,18 @@ import click
 import pytest
 from click.testing import CliRunner
 
-import actors.admin_client
+import actors.clients.admin_client
 import actors.launch
 from actors.cli import ALSO_CALLED, GROUPS, main
+from actors.clients.publishing import paced
 from actors.commands import publish, subscribe
 from actors.commands.completion import SHELLS
 from actors.commands.failures import Interrupted, friendly, show_filter_error
 from actors.commands.operations import describe_history
 from actors.commands.running import run
 from actors.commands.status import describe
-from actors.extras import EXTRA_OF
-from actors.publishing import paced
-from actors.status_text import changes, lost_members
+from actors.monitoring.status_text import changes, lost_members
+from actors.process.extras import EXTRA_OF
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
@@ -679,7 +679,7 @@ class FakeAdmin:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     fake = FakeAdmin()
-    monkeypatch.setattr(actors.admin_client, "open_admin", lambda config: fake)
+    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: fake)
     return fake
 
 

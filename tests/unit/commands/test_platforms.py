@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from actors import process_table
+from actors.process import process_table
 from tests.support.conversation import conversation
 from tests.support.manual import ROOT
 
@@ -16,7 +16,7 @@ LIKE_MACOS = """
 import mmap, os, select, socket
 os.process_cpu_count = os.cpu_count
 del os.fdatasync, os.sched_getaffinity, select.epoll, socket.TCP_USER_TIMEOUT, mmap.MADV_NOHUGEPAGE
-from actors import process_table
+from actors.process import process_table
 process_table.HAS_PROC = False
 """
 LIKE_WINDOWS = """

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.admin_client
+import actors.clients.admin_client
 import actors.commands.stop
 from actors.cli import main
 from actors.startup.run_files import RunFile, read_run_file, run_path, started_at, write_run_file
@@ -42,7 +42,7 @@ def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[int]:
                 raise KittiwakeError("the coordinator does not answer")
             return {"coordinator": {"pid": pids[0]}, "members": [{"pid": pid} for pid in pids[1:]]}
 
-    monkeypatch.setattr(actors.admin_client, "open_admin", lambda config: Admin())
+    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: Admin())
     return pids
 
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.admin_client
+import actors.clients.admin_client
 from actors.cli import main
 from cluster.errors import KittiwakeError
 from cluster.language import parse
@@ -74,7 +74,7 @@ class FakeAdmin:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     fake = FakeAdmin()
-    monkeypatch.setattr(actors.admin_client, "open_admin", lambda config: fake)
+    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: fake)
     return fake
 
 
@@ -295,9 +295,9 @@ def test_the_second_example_of_the_manual(admin: FakeAdmin, tmp_path: Path, monk
 
 
 def test_the_manual_names_every_code() -> None:
-    import cluster.verdict
+    import cluster.language.why
 
-    codes = set(re.findall(r'Verdict\(\s*"(\w+)"', Path(cluster.verdict.__file__).read_text(encoding="utf-8")))
+    codes = set(re.findall(r'Verdict\(\s*"(\w+)"', Path(cluster.language.why.__file__).read_text(encoding="utf-8")))
     assert len(codes) > 10
     assert codes <= set(re.findall(r"`(\w+)`", MANUAL))
-    assert codes <= set(re.findall(r"^    (\w+) ", cluster.verdict.__doc__ or "", flags=re.M))
+    assert codes <= set(re.findall(r"^    (\w+) ", cluster.language.why.__doc__ or "", flags=re.M))

@@ -16,11 +16,11 @@ from cluster.connection_point.rules.conditions import running
 from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.coordinator import divisions
 from cluster.coordinator.divisions import next_division, parts_after
-from cluster.folding.fold import Fold
-from cluster.folding.keys import ALL_BUCKETS, BUCKETS, bucket_bit, key_of_values
-from cluster.folding.query_parser import parse_query
 from cluster.messages import CONNECTION_POINT, Definition, Peer
 from cluster.messages.conditions import Part, PartReport
+from cluster.rules.keys import ALL_BUCKETS, BUCKETS, bucket_bit, key_of_values
+from cluster.rules.parser import parse_query
+from cluster.rules.running import Fold
 from cluster.testing import LocalCluster, local_cluster
 from tests.support.cluster.faults import (
     gauge,

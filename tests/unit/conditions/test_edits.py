@@ -10,7 +10,7 @@ from cluster.config import Config, FoldingSettings
 from cluster.connection_point.rules.conditions import edits
 from cluster.connection_point.rules.conditions.running import RECEIVE_WINDOW
 from cluster.errors import RefusedError
-from cluster.health import warnings_in
+from cluster.health.verdict import warnings_in
 from cluster.testing import LocalCluster
 from cluster.wire.results import SCOPE_ATTRIBUTE
 from tests.support.conversation import simulated

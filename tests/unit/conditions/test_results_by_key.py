@@ -9,11 +9,11 @@ import pytest
 import yaml
 
 from cluster.conditions.publication import ResultLimits, ResultWriter
-from cluster.folding.keys import key_values
-from cluster.folding.query_parser import parse_query
 from cluster.language import FilterLimits
 from cluster.messages import Definition, OperatorRequest
 from cluster.mqtt.packets import PublishPacket, SubackPacket
+from cluster.rules.keys import key_values
+from cluster.rules.parser import parse_query
 from cluster.testing import LocalCluster
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.permission import Permission, role_warnings

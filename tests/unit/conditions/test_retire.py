@@ -9,10 +9,10 @@ import pytest
 from actors.cli import main
 from cluster.coordinator.retirements import ASK_AGAIN_MS, Retirements
 from cluster.errors import RefusedError
-from cluster.folding.fold import Fold
-from cluster.folding.query_parser import parse_query
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.messages.conditions import DeviceRetired
+from cluster.rules.parser import parse_query
+from cluster.rules.running import Fold
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import QUICK
 from tests.support.conversation import conversation

@@ -8,7 +8,7 @@ import pytest
 from actors.runtime.transport import FRAME_BYTES
 from cluster.config import Config, Durable, Flow, FoldingSettings, config_from
 from cluster.config.changes import differing, fingerprints, with_current_defaults
-from cluster.connection_point.rules import folds
+from cluster.connection_point.rules import runner
 from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
 from cluster.testing import LocalCluster
@@ -58,9 +58,9 @@ async def test_the_alarms_of_a_fleet_fit_the_defaults():
 @pytest.mark.parametrize("policy", ["drop_oldest", "block"])
 @simulated
 async def test_the_timers_of_a_fleet_fire_in_batches_and_no_result_is_dropped(monkeypatch, policy):
-    monkeypatch.setattr(folds, "TIMERS_PER_TICK", 10)
-    sizes, push = [], folds.Folds.push
-    monkeypatch.setattr(folds.Folds, "push", lambda *args, **more: (sizes.append(len(args[3])), push(*args, **more)))
+    monkeypatch.setattr(runner, "TIMERS_PER_TICK", 10)
+    sizes, push = [], runner.Folds.push
+    monkeypatch.setattr(runner.Folds, "push", lambda *args, **more: (sizes.append(len(args[3])), push(*args, **more)))
     config = Config(flow=Flow(queue_messages=4), folding=FoldingSettings(grace_ms=1))
     async with LocalCluster(config=config) as cluster, cluster.connect(receive_window=1) as client:
         alarms = await client.subscribe("exists n then silent 50ms per n", policy=policy)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from cluster.config import Config, ValidSettings
-from cluster.health import LIMIT_GAUGE, REFUSING_GAUGE, warnings_in
+from cluster.health.verdict import LIMIT_GAUGE, REFUSING_GAUGE, warnings_in
 from cluster.wire import frames
 from tests.support.cluster.connection_point import publish
 from tests.unit.connection_point.support import asked, edge_for, enter

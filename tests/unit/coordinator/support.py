@@ -8,6 +8,7 @@ from cluster.config import Config, Layers
 from cluster.coordinator.arrivals import expected_slots
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
+from cluster.membership.member import Role
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -20,7 +21,6 @@ from cluster.messages import (
     Send,
     Tick,
 )
-from cluster.role import Role
 from cluster.view import View
 from tests.support.cluster.coordinator import Control, layers
 

@@ -10,6 +10,7 @@ import pytest
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
 from cluster.coordinator.stored_state import StoredState, decode_state
+from cluster.membership.member import Role
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -53,7 +54,6 @@ from cluster.messages import (
     Tick,
     client_key,
 )
-from cluster.role import Role
 from cluster.view import view_of
 from tests.support.cluster.views import member, prepare, view
 from tests.unit.coordinator.support import (

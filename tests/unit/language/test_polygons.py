@@ -12,10 +12,10 @@ from click.testing import CliRunner
 from actors.cli import main
 from actors.commands.filter_argument import with_area_files
 from cluster import F, FilterError, parse
-from cluster.folding.subscription import read_subscription
 from cluster.language import DEFAULT_LIMITS, as_filter
 from cluster.language.filter import read_filter
 from cluster.messages import COORDINATOR_PEER, Died, Peer
+from cluster.rules.subscription import read_subscription
 from cluster.testing import LocalCluster
 from tests.support.conversation import conversation
 from tests.support.rules.conditions import take

@@ -5,7 +5,6 @@ from itertools import product
 import pytest
 
 from cluster.errors import FilterError
-from cluster.folding.subscription import read_subscription
 from cluster.index import DecodedBatch, Index
 from cluster.interest.merged import EVERYTHING, merged_filter
 from cluster.language import F, Filter, as_filter, decode_normal, encode_normal, normal_matches, parse, tree_of_normal
@@ -13,6 +12,7 @@ from cluster.language.covering import covers
 from cluster.language.evaluate import evaluate
 from cluster.output.evaluate import true_rows
 from cluster.output.rows import Row, table_of
+from cluster.rules.subscription import read_subscription
 from cluster.users.template import filled, tree_of
 
 TOPICS = ["/".join(levels) for count in range(1, 6) for levels in product(("a", "b", ""), repeat=count)]

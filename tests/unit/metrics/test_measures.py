@@ -10,6 +10,7 @@ import pytest
 
 from autoscaler.inputs.signals import DELAY_BOUNDS_MS
 from cluster.config import Config, OutputSettings
+from cluster.membership.member import make_machine
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -32,7 +33,6 @@ from cluster.metrics.histogram import VECTOR, Histogram
 from cluster.metrics.measures import Measures
 from cluster.metrics.observed import Ledger
 from cluster.metrics.series import autoscaler_series, series_of
-from cluster.role import make_machine
 from cluster.wire.codec import FrameReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.lane import Lane

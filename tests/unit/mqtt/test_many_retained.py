@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.config import Flow
-from cluster.connection_point.valid import search
+from cluster.connection_point.retained import search
 from cluster.matcher.machine import Matcher
 from cluster.messages import ClientConnected
 from cluster.mqtt import delivering

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.config import ClientLimits
+from cluster.membership.member import Role
 from cluster.messages import ClientClosed, ClientConnected
 from cluster.mqtt import subscribing
 from cluster.mqtt.encoding import encode
@@ -19,7 +20,6 @@ from cluster.mqtt.packets import (
     UnsubackPacket,
     UnsubscribePacket,
 )
-from cluster.role import Role
 from tests.support.mqtt.many_devices import Fleet
 
 LONG = f'value > 0 or name == "{"x" * 3000}"'

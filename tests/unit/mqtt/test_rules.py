@@ -18,7 +18,7 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.reasons import Reason
 from tests.support.mqtt.device import Device
 from tests.support.mqtt.steps import in_cluster
-from tests.unit.connection_point.rules.folds_support import SOON
+from tests.unit.connection_point.rules.rules_support import SOON
 from tests.unit.mqtt.kept_sessions_support import HOUR, publish
 
 ALARM = "where/* then when no2 > 40 per topic/"

@@ -5,9 +5,9 @@ import pytest
 
 from cluster.config import config_from
 from cluster.config.pipeline import TableSettings
-from cluster.devices import device_name, message_kind
 from cluster.errors import ConfigError
 from cluster.exit_point.matched import stored_attributes
+from cluster.payloads.device_messages import device_name, message_kind
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.uplink.forms import Route, encoded, gateway_stamp

@@ -6,9 +6,9 @@ import pytest
 
 from cluster.config import load_config
 from cluster.errors import ConfigError
-from cluster.folding.hints import subscription_hints
 from cluster.language.filter import parse
 from cluster.readings.limits import label_of, load_limits
+from cluster.rules.hints import subscription_hints
 
 FILE = """\
 limits:

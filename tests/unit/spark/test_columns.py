@@ -9,7 +9,7 @@ import pytest
 from actors.commands.pipeline import _lines
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
-from cluster.pipeline_status import PipelineReport, TableStatus
+from cluster.health.pipeline_status import PipelineReport, TableStatus
 from cluster.spark.pipeline.columns import DECIMAL, FIXED, Layout, attributes_of, rebuilt, with_declared
 from cluster.spark.pipeline.loading import with_rescued
 from cluster.spark.pipeline.quantities import quantities

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.health import faults_of
+from cluster.health.verdict import faults_of
 from cluster.uplink.destination import LEASE_US
 from cluster.uplink.forms import Route
 from cluster.uplink.health import uplink_flow

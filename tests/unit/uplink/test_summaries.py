@@ -11,9 +11,9 @@ import pytest
 from cluster.config import config_from, settings_from
 from cluster.connection_point.publishing import publication_intake
 from cluster.errors import ConfigError
-from cluster.folding.summary import unpack
-from cluster.folding.windows import Endpoints
 from cluster.messages import CONNECTION_POINT
+from cluster.rules.summary import unpack
+from cluster.rules.windows import Endpoints
 from cluster.uplink import reports, summaries
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import PrivacySettings

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from actors.connecting import internal_client
+from actors.clients.service_login import internal_client
 from actors.web.conditions import result_of, results_filter
 from actors.web.console.alarms.records import FRESH_S, RecordStore
 from actors.web.console.alarms.rules import key_of

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from actors.connecting import internal_client
+from actors.clients.service_login import internal_client
 from actors.storage.ngsi_key import ngsi_key
 from actors.web.console.access import Unavailable
 from cluster.client import Client

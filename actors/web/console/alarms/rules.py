@@ -7,9 +7,6 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster.conditions.definition import UNRESTRICTED, per_attributes, read_definition
-from cluster.folding.expression import AllOf, AnyOf, Compared, Constant, LastValue, PresentValue, walk
-from cluster.folding.query import Query
-from cluster.folding.query_parser import parse_query
 from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
@@ -17,6 +14,9 @@ from cluster.language.normalise import normal_form
 from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
+from cluster.rules.expression import AllOf, AnyOf, Compared, Constant, LastValue, PresentValue, walk
+from cluster.rules.parsed import Query
+from cluster.rules.parser import parse_query
 from cluster.users.permission import Permission
 from cluster.wire.results import PER_ATTRIBUTE, PER_SEPARATOR, reserved_names
 

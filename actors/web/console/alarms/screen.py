@@ -35,18 +35,18 @@ from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.client import Client
 from cluster.conditions.definition import read_definition, scope_of
+from cluster.conditions.mutes import Mute, muted_until
 from cluster.conditions.placement import check_place
 from cluster.conditions.recipients import sinks_of
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
-from cluster.folding.hints import subscription_hints
 from cluster.helpers.turns import in_turns
 from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
-from cluster.mutes import Mute, muted_until
 from cluster.readings.reading import ReadingColumns
+from cluster.rules.hints import subscription_hints
 from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
 from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE
 

@@ -19,14 +19,14 @@ from actors.web.portal.alarm_log import ENDS, STARTS
 from cluster.client import Client, Notification, Subscription
 from cluster.conditions.definition import subscription_text
 from cluster.errors import FilterError, RefusedError
-from cluster.folding.keys import AttributeKey
-from cluster.folding.skips import REASONS
-from cluster.folding.subscription import read_subscription
 from cluster.helpers.turns import in_turns
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.printer import name_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
+from cluster.rules.keys import AttributeKey
+from cluster.rules.skips import REASONS
+from cluster.rules.subscription import read_subscription
 
 WORK_S = 15.0
 ALARMS_MAX = 10_000

@@ -24,7 +24,7 @@ from cluster.config import Config
 from cluster.language.normal import NormalForm, Value
 from cluster.messages.documents import Document
 from cluster.payloads.presets import CLOCKS
-from cluster.reading_time import STAMPS, reading_time_s
+from cluster.payloads.reading_time import STAMPS, reading_time_s
 from cluster.readings.formulas import text_cell
 from cluster.readings.limits import label_of
 from cluster.wire.reserved import INTERNAL

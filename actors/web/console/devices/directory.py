@@ -27,10 +27,10 @@ from actors.web.history.index import OutputPosition
 from actors.web.output import open_output
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
-from cluster.devices import READING, device_name
 from cluster.errors import KittiwakeError
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
+from cluster.payloads.device_messages import READING, device_name
 from cluster.payloads.presets import LOCATION_OR_WILL
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from actors.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex, Values
-from cluster.devices import FALLBACKS, device_name
 from cluster.language.normal import Value
 from cluster.messages.conditions import Device as Identity
+from cluster.payloads.device_messages import FALLBACKS, device_name
 
 REUSED_TIMES: Final = 50
 """A pass over the index is reused for this many times its duration, which bounds the cost of a large fleet."""

@@ -15,13 +15,13 @@ import pyarrow.compute as pc
 from actors.web.console.devices.index import AVAILABILITY, BEAT_S, BEATS, NAME_CHARACTERS, Sighting
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in
 from cluster.config.ngsi import SERVER_CLIENT_ID
-from cluster.devices import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.normal import NormalForm, Value
 from cluster.language.text import tree_of_text
 from cluster.output.evaluate import true_rows
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
+from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
 from cluster.wire.content import CONTENT, About, about_of
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, PUBLISHER_PREFIX
@@ -101,7 +101,7 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
 
 
 def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
-    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `cluster/devices.py`.
+    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `cluster/payloads/device_messages.py`.
 
     A row without any name is listed under its publisher.
     """

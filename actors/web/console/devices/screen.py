@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 
 from msgspec import Meta
 
-from actors.background import give_way
+from actors.process.priority import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.devices.charts import DeviceChart, csv_of, is_drawable, not_charted, usefulness
 from actors.web.console.devices.directory import PATIENCE_S, Directory, folder_of, kept_since_s
@@ -25,7 +25,6 @@ from actors.web.console.requests import Body, Name, Route
 from actors.web.console.watch import ClusterWatch
 from actors.web.site import Site
 from cluster.errors import KittiwakeError, RejectedError
-from cluster.folding.subscription import read_subscription
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import Value
 from cluster.language.printer import literal_text, text_of
@@ -33,8 +32,9 @@ from cluster.language.tree import all_of, comparison
 from cluster.messages.conditions import Device as Identity
 from cluster.messages.conditions import RetiredDevice
 from cluster.messages.documents import Document
+from cluster.payloads.reading_time import AHEAD_S
 from cluster.payloads.unread import KEPT_BYTES, format_that_reads
-from cluster.reading_time import AHEAD_S
+from cluster.rules.subscription import read_subscription
 from cluster.users.permission import EVERYTHING_ALLOWED
 
 KEPT_S = 0.9

@@ -28,12 +28,12 @@ from cluster.conditions.runner import OF_RESULTS, generation_of
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
-from cluster.folding.summary import unpack
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm, conjunctions_naming
 from cluster.language.tree import Tree
 from cluster.messages import Deliver, ValidPublication
+from cluster.rules.summary import unpack
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
 from cluster.wire.reserved import CHANGE_ATTRIBUTES, RECORD_ATTRIBUTES

@@ -52,13 +52,13 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.journal import Recovered, SaveFold
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folded_subscription import FoldedSubscription, FoldStatus, MovedFold
-from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription, FoldStatus, MovedFold
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.changes import Changes
-from cluster.folding.keys import ALL_BUCKETS
+from cluster.language.replay_clauses import split_past
 from cluster.messages import (
     COORDINATOR_PEER,
     AboutHandover,
@@ -71,7 +71,7 @@ from cluster.messages import (
     Send,
 )
 from cluster.messages.conditions import DividePart, Part, PartReport
-from cluster.past import split_past
+from cluster.rules.keys import ALL_BUCKETS
 from cluster.wire.sequences import Watermarks
 
 RECORD_KEY: Final = b"g"

@@ -1,4 +1,4 @@
-"""Applies an edit to a running condition's session, which keeps its rule state (`folding/carrying.py`).
+"""Applies an edit to a running condition's session, which keeps its rule state (`cluster/rules/carrying.py`).
 
 The coordinator changes the definition but not its generation. Each part of the condition then compares its stored
 subscription with the definition. The new subscription, the converted state and the results of the edit are one disk
@@ -21,22 +21,22 @@ from cluster.conditions.definition import UNRESTRICTED, per_attributes, subscrip
 from cluster.conditions.publication import restricted_attributes
 from cluster.conditions.runner import PAUSED
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folded_subscription import FoldedSubscription, LastEdits
-from cluster.connection_point.rules.folds import CLOCKS_US, Folds, is_migrating
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription, LastEdits
+from cluster.connection_point.rules.runner import CLOCKS_US, Folds, is_migrating
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.subscribing.changes import Changes
 from cluster.errors import RefusedError
-from cluster.folding.carrying import CarriedState, can_carry
-from cluster.folding.needs import combines_devices
-from cluster.folding.query import Query
-from cluster.folding.subscription import read_subscription
-from cluster.folding.windows import NEVER
 from cluster.language import FilterLimits, encode_normal
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.replay_clauses import split_past
 from cluster.messages import Definition
-from cluster.past import split_past
+from cluster.rules.carrying import CarriedState, can_carry
+from cluster.rules.needs import combines_devices
+from cluster.rules.parsed import Query
+from cluster.rules.subscription import read_subscription
+from cluster.rules.windows import NEVER
 
 KEYS_AT_ONCE = 50_000
 """The most keys that are converted in one round. Twice as many can take longer than `timing.role_lost_ms`."""

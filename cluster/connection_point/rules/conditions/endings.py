@@ -12,9 +12,9 @@ from functools import partial
 from cluster.conditions.publication import ending_of
 from cluster.conditions.runner import FRAME_RESULTS, ending_instance
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.retained.store import ValidPublications
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.valid.valid import ValidPublications
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 from cluster.wire.sequences import Key
 

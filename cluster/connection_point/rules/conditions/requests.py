@@ -23,8 +23,8 @@ from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_work import MERGE_US, FilterWork
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.errors import FilterError
-from cluster.folding.subscription import may_be_shared
 from cluster.messages import COORDINATOR_PEER, ConditionAnswer, ConditionRequest, Definition, Send
+from cluster.rules.subscription import may_be_shared
 from cluster.users.permission import Permission
 from cluster.wire import frames
 

@@ -25,16 +25,15 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Refusal, Session
+from cluster.connection_point.retained.service import Validity
 from cluster.connection_point.rules.conditions.divisions import Divisions, buckets_of
 from cluster.connection_point.rules.conditions.edits import ConditionEdits, receives_at
 from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError, RefusedError
-from cluster.folding.skips import REASONS
-from cluster.health import SKIPPED_GAUGE, STALLED_GAUGE, USED_GAUGE
+from cluster.health.verdict import SKIPPED_GAUGE, STALLED_GAUGE, USED_GAUGE
 from cluster.messages import (
     COORDINATOR_PEER,
     Again,
@@ -46,6 +45,7 @@ from cluster.messages import (
     Send,
     StartCondition,
 )
+from cluster.rules.skips import REASONS
 from cluster.wire import frames
 from cluster.wire.results import PUBLISHER_PREFIX
 

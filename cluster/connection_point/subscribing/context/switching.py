@@ -26,7 +26,9 @@ from dataclasses import dataclass, field
 
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folds import Folds
+from cluster.connection_point.retained.initial import Initial, frame_of
+from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.rules.runner import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -38,8 +40,6 @@ from cluster.connection_point.subscribing.context.filters import ContextFilter, 
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.connection_point.subscribing.filter_work import MERGE_US, FilterWork
-from cluster.connection_point.valid.initial import Initial, frame_of
-from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError
 from cluster.language import FilterLimits
 from cluster.language.context import changed_context

@@ -19,10 +19,11 @@ from actors.storage.session_stores import read_dead_letters
 from actors.web.console.overview import cluster_screen
 from actors.web.console.watch import ClusterWatch
 from actors.web.site import Site as WebSite
-from cluster import connect, health
+from cluster import connect
 from cluster.coordinator import start_gate
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import StoredState, decode_state
+from cluster.health import verdict as health
 from cluster.metrics.health import health_series
 from cluster.wire.dead_letters import pending_letters
 from tests.support.brokers.edge import edge_config

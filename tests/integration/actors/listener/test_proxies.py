@@ -12,7 +12,7 @@ import struct
 import pytest
 from websockets.asyncio.client import connect as connect_web
 
-from actors import connecting
+from actors.clients import service_login
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import WebRules
@@ -160,9 +160,9 @@ async def test_a_listed_address_without_a_header_is_refused():
 async def test_the_web_process_and_health_checks_connect_from_any_address(has_tls, proxy, tmp_path, monkeypatch):
     port = {"proxies": [proxy], "tls": files_of(Authority(tmp_path), "server") if has_tls else None}
     async with shared_cluster(1, port=port) as cluster:
-        monkeypatch.setattr(connecting, "read_run_file", lambda _: None)
-        monkeypatch.setattr(connecting, "read_status", lambda _: cluster.admin.status())
-        async with connecting.local_client(cluster.config):
+        monkeypatch.setattr(service_login, "read_run_file", lambda _: None)
+        monkeypatch.setattr(service_login, "read_status", lambda _: cluster.admin.status())
+        async with service_login.local_client(cluster.config):
             assert cluster.addresses() == {LOOPBACK}
         assert await ask_ready(cluster.config.client_port.ready_port) == (200, "ready")
 

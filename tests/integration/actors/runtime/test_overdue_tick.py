@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from actors.listener.client_socket import ClientSocket
-from actors.runtime.handover import Handover
+from actors.runtime.local_lanes import Handover
 from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
 from actors.runtime.start import Clocked
 from actors.runtime.transport import Identity

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from actors.admin_client import admin_of
+from actors.clients.admin_client import admin_of
 from actors.runtime import following
 from actors.runtime.following import announce
 from actors.runtime.start import start_coordinator

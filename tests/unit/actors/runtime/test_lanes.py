@@ -5,8 +5,8 @@ import gc
 import weakref
 from unittest.mock import Mock
 
-from actors.runtime.handover import Handover
 from actors.runtime.lanes import Lanes
+from actors.runtime.local_lanes import Handover
 from actors.runtime.transport import Identity
 from cluster.messages import ACCESS_POINT, MATCHER, Delivered, Member
 

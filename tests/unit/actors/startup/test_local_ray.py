@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.process_table import Listener, listeners
+from actors.process.process_table import Listener, listeners
 from actors.startup import local_ray as module
 from actors.startup.interrupting import BrokenOff
 from actors.startup.local_ray import end_tree

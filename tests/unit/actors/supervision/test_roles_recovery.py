@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from cluster.access_point import AccessPoint
+from cluster.access_point.machine import AccessPoint
 from cluster.config import Config
 from cluster.matcher import machine as matcher_module
+from cluster.membership.member import Role
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -45,7 +46,6 @@ from cluster.messages import (
     client_key,
     subscription_id,
 )
-from cluster.role import Role
 from cluster.view import View, key_group
 from tests.support.cluster import exit_point as exits
 from tests.support.cluster.views import grid_view, member, prepare, view

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.config import Config, FoldingSettings, Layers
-from tests.unit.connection_point.rules.folds_support import take
+from tests.unit.connection_point.rules.rules_support import take
 
 SUM = "n > 0 then show sum(n) as total"
 TWO = Config(folding=FoldingSettings(grace_ms=50), layers=Layers(connection_points=2))

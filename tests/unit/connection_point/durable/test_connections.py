@@ -20,7 +20,7 @@ from cluster.wire import frames
 from tests.support.cluster.connection_point import publish
 from tests.support.cluster.durable import greet, live_here
 from tests.support.cluster.peer import from_peer, relayed
-from tests.unit.connection_point.valid.valid_disk_support import OTHER, Bench
+from tests.unit.connection_point.retained.retained_disk_support import OTHER, Bench
 
 
 def connect(bench: Bench, *, known: bool = True, client_id: str = "lab") -> int:

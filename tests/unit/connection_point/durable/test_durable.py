@@ -22,7 +22,7 @@ from cluster.wire import frames
 from cluster.wire.columns import UINT64, pack, unpack
 from tests.support.cluster.connection_point import START_MS, Edge
 from tests.support.cluster.durable import greet, live_here
-from tests.unit.connection_point.valid.valid_disk_support import OTHER, Bench
+from tests.unit.connection_point.retained.retained_disk_support import OTHER, Bench
 
 
 class Unticked(Bench):

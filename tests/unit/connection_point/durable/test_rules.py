@@ -19,7 +19,7 @@ from tests.support.cluster.faults import (
 from tests.support.conversation import simulated
 from tests.support.waiting import until
 from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
-from tests.unit.connection_point.rules.folds_support import SOON, take, users
+from tests.unit.connection_point.rules.rules_support import SOON, take, users
 
 
 @simulated

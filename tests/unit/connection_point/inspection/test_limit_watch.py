@@ -5,7 +5,7 @@ import pytest
 from actors.web.console.overview import cluster_screen
 from cluster.config import ClientLimits, Durable, FoldingSettings, ValidSettings
 from cluster.connection_point.inspection import limit_watch
-from cluster.health import faults_in, verdict_lines, warnings_in
+from cluster.health.verdict import faults_in, verdict_lines, warnings_in
 from cluster.mqtt.packets import ConnackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from tests.support.mqtt.site import PERSISTENT, Site

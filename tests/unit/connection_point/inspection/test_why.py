@@ -18,6 +18,7 @@ from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
 from cluster.connection_point.delivery.queue.recent import CHUNK_BYTES, FRAMES, Recent
 from cluster.coordinator.queries import ANSWER_MS, OPEN_MAX
 from cluster.errors import KittiwakeError, RejectedError
+from cluster.language.why import judged
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -37,7 +38,6 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.testing import LocalCluster
-from cluster.verdict import judged
 from cluster.wire import frames
 from cluster.wire.columns import U32, U64
 from tests.support.cluster.connection_point import NOW_US, Edge, publish, small_config

@@ -29,7 +29,7 @@ from cluster.wire.frames import INITIAL_VALID
 from tests.support.cluster.connection_point import Edge, deliver, small_config
 from tests.support.cluster.durable import greet, live_here
 from tests.support.cluster.views import prepare, view
-from tests.unit.connection_point.valid.valid_disk_support import Bench
+from tests.unit.connection_point.retained.retained_disk_support import Bench
 
 COORDINATOR, AP0 = COORDINATOR_PEER, Peer(ACCESS_POINT, 0)
 

@@ -1,0 +1,9 @@
+"""What every process needs, and the handling of other processes.
+
+logs           the format of every process's log, and summaries of repeated lines
+priority       lowers the scheduling priority of long computations
+release        keeps processes of different releases out of one cluster
+child_process  runs the web, sink and pipeline processes, and restarts them
+process_table  reads processes and their listening sockets
+extras         names the extra that installs a missing module
+"""

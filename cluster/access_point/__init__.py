@@ -1,0 +1,1 @@
+"""The access point, which routes publications and subscription changes to the matchers."""

@@ -1,0 +1,174 @@
+"""Reserves queue positions, so that a new subscription gets its retained publications before live ones.
+
+Valid publications are queued like other notifications, and must precede the subscription's live matches. Live matches
+can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation, or *place*, of
+RESERVED positions after the last one in use. Nothing behind the reservation is sent until all its valid publications
+are queued and on disk. The unused positions then count as settled.
+
+After a crash, the reservations and their progress are read from disk. The live matches that arrived meanwhile are still
+in the queue, because none of them can have been sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.queue import UnsettledQueue
+from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.store import Key
+from cluster.helpers.empty import NO_DICT, NO_LIST
+from cluster.messages import ValidPublication
+from cluster.wire import columns
+
+RESERVED = 1 << 32
+"""The number of queue positions reserved for a new subscription's retained publications: more than can exist."""
+
+Placed = tuple[int, int, int, Key | None]
+"""A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
+Given = tuple[int, str, int, list[int]]
+"""Identifies queued retained publications, so that they are not delivered again if they also arrive live.
+
+The fields are (subscription number, publisher, instance, sequences).
+"""
+
+
+@dataclass(slots=True)
+class ReservedPlace:
+    """The queue positions reserved for one subscription's retained publications. `next` to `last` are unused."""
+
+    initial: Initial
+    next: int
+    last: int
+
+
+class Places:
+    """The ranges of positions that one session's queue reserves for new subscriptions' retained publications."""
+
+    __slots__ = ("_places", "_queue", "closed", "initials", "serving")
+
+    def __init__(self, queue: UnsettledQueue) -> None:
+        self._queue = queue
+        self.serving: dict[int, Initial] = {}
+        """The subscriptions, by number, that are still receiving their retained publications."""
+        self.initials: dict[int, Initial] = {}
+        """The state of each subscription's delivery of retained publications, by subscription number.
+
+        It is kept after the delivery, for as long as one of those publications may arrive again as a live match.
+        """
+        self.closed: list[int] = NO_LIST
+        """The last position of each reserved range that has been closed in memory but not yet on disk."""
+        self._places: dict[int, ReservedPlace] = NO_DICT
+        """The reserved position ranges that are still being filled, by subscription number, in position order."""
+
+    def __contains__(self, number: int) -> bool:
+        return number in self._places
+
+    @property
+    def first(self) -> tuple[int, ReservedPlace] | None:
+        """The earliest reserved position range that is still being filled, with its subscription number."""
+        return next(iter(self._places.items()), None)
+
+    @property
+    def free(self) -> int | None:
+        """The first unused queue position that is reserved for retained publications; None without a reservation."""
+        return next(iter(self._places.values())).next if self._places else None
+
+    @property
+    def end(self) -> int:
+        """The last queue position that may be sent now. Later ones wait behind retained publications."""
+        end = next(iter(self._places.values())).last if self._places else self._queue.next
+        return min(end, *self.closed) if self.closed else end
+
+    def open(self, number: int, initial: Initial) -> None:
+        assert number not in self._places, f"subscription {number} is served already"
+        first = self._queue.reserve(RESERVED)
+        self._places = self._places or {}
+        self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
+        self.serving[number] = self.initials[number] = initial
+
+    def give(self, number: int, publications: Iterable[ValidPublication], *, blocks: bool) -> list[int]:
+        """Queue retained publications at the positions reserved for the subscription, and return those positions.
+
+        The caller must sort the queue if it already has later entries.
+        """
+        place = self._places[number]
+        own = columns.pack(columns.UINT32, [number])
+        positions = []
+        for one in publications:
+            assert place.next <= place.last, f"subscription {number} is given more than {RESERVED}"
+            run = (one.publisher, one.instance, one.time_us)
+            self._queue.add(OwedNotification(place.next, run, one.sequence, own, one.payload, blocks, given=True))
+            positions.append(place.next)
+            place.next += 1
+        self._queue.add_unstored(positions)
+        return positions
+
+    def close(self, number: int) -> None:
+        """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""
+        place = self._places.pop(number)
+        del self.serving[number]
+        if not self._places:
+            self._places = NO_DICT
+            self.serving.clear()  # frees the hash table; the session shares this dictionary
+        self.closed = self.closed or []
+        self.closed.append(place.last)
+        if place.next <= place.last:
+            self._queue.settled.add_all(place.next, place.last)
+
+    # Persistence ------------------------------------------------------------------------------------------------------
+
+    def placed(self) -> list[Placed]:
+        """Return the reserved position ranges that are still being filled, in the form that `resume` restores."""
+        return [(number, place.next, place.last, place.initial.upto) for number, place in self._places.items()]
+
+    def given(self) -> list[Given]:
+        """Return the queued retained publications that may also arrive live, in the form that `resume` restores."""
+        return [(number, *origin) for number, initial in self.initials.items() for origin in initial.given()]
+
+    def on_disk(self, closed: list[int]) -> None:
+        """Record that the closing of these reserved ranges, given by their last positions, is on disk."""
+        self.closed = [last for last in self.closed if last not in closed] or NO_LIST
+
+    def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> bool:
+        """Restore the reservations of queue positions after a restart or migration.
+
+        Returns whether any reservation had to be closed because its subscription no longer exists.
+        """
+        closed = []
+        for number, following, last, upto in placed:
+            held = subscriptions.get(number)
+            initial = self.serving[number] = Initial(number, b"" if held is None else held.normal_form)
+            initial.upto = upto
+            self._places = self._places or {}
+            self._places[number] = ReservedPlace(initial, following, last)
+            if held is None:
+                closed.append(number)
+                continue
+            self.initials[number] = initial
+            own = columns.pack(columns.UINT32, [number])
+            for entry in self._queue.entries.values():
+                if entry.facts is not None:
+                    continue  # a rule saves its live readings with its own state
+                if entry.position > last and own in columns.cut(entry.numbers, [4] * (len(entry.numbers) // 4)):
+                    initial.came_live(entry.run[:2], entry.sequence)
+        for number in closed:
+            self.close(number)
+        for number in {number for number, *_ in given}:
+            resumed = self.initials.get(number)
+            if resumed is None:
+                if number not in subscriptions:
+                    continue
+                resumed = self.initials[number] = Initial(number, subscriptions[number].normal_form)
+                resumed.end()
+            resumed.resume(one[1:] for one in given if one[0] == number)
+        return bool(closed)
+
+    def free_stretches(self) -> list[tuple[int, int]]:
+        """Return the ranges of reserved positions that are still unused."""
+        return [(place.next, place.last) for place in self._places.values() if place.next <= place.last]
+
+    def check(self) -> None:
+        assert list(self.serving) == list(self._places)

@@ -1,0 +1,163 @@
+"""Transfers the rule state of a non-durable session when its SDK client moves.
+
+While it moves, the client has two sessions (`client_departure.py`):
+
+1. The client logs in at the new connection point with `Hello.moving` and subscribes again. The new rules buffer
+   matching publications and emit nothing.
+2. The client reports its new session to the old connection point (`Moved.successor`), whose rules keep running.
+3. Once all notifications in flight are written to the client, the old rules stop. Their state is sent to the new
+   connection point (HandFolds), and then the client receives Bye.
+4. The client sends MoveOver to the new connection point. If the client received that Bye and the state has arrived, the
+   rules resume (`rule_resumption.py`). Otherwise they start empty and emit `restarted`.
+
+The client triggers step 4, because only the client knows whether it received all output of the old rules.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.records import Session
+from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.rules.rule_resumption import FoldResumption
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription, MovedFold
+from cluster.connection_point.rules.session_rules import Retained, Sequences
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.subscribing.changes import Changes
+from cluster.messages import ClientKey, FoldsTaken, HandFolds, slot_of
+from cluster.messages.ids import SESSION_MASK
+
+
+class _MovedRules(msgspec.Struct, array_like=True):
+    """The serialised state of a session's rules."""
+
+    receives: str | None
+    """The receive permission under which the state was computed."""
+    marks: Sequences
+    """The last sequence that the rules processed from each publisher."""
+    folds: dict[int, MovedFold]
+    retained: list[Retained]
+
+
+_moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
+
+
+def moved_rules(session: Session) -> bytes:
+    """Serialise the state of a session's rules, for `ComingState.state`."""
+    rules, folds = session.rules, {number: folded.moved() for number, folded in session.folds.items()}
+    return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds, [*rules.retained]))
+
+
+class FoldMoves:
+    """Sends and receives the rule state of moving clients."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        table: ClientTable,
+        channel: PeerChannel,
+        resumption: FoldResumption,
+        changes: Changes,
+        validity: Validity,
+    ) -> None:
+        self._membership = membership
+        self._table = table
+        self._channel = channel
+        self._resumption = resumption
+        self._changes = changes
+        self._validity = validity
+        self._in_flight: dict[int, tuple[Session, int]] = {}
+        """By session key: the sessions whose state is being sent, each with the receiver's slot."""
+        channel.on_restart.append(self._abandon)
+
+    # At the departing connection point -------------------------------------------------------------------------------
+
+    def moved(self, session: Session, successor: int | None) -> None:
+        """Record the session to which a client has moved. A second move cancels the transfer of its rule state."""
+        self.move_over(session, is_whole=False)
+        is_usable = not session.moved and session.durable is None
+        session.rules.successor = successor if is_usable else None
+
+    def hand_over(self, session: Session) -> bool:
+        """Stop a session's rules and send their state; return whether the client can be disconnected.
+
+        Call this only after all output of the rules has been written to the client.
+        """
+        rules = session.rules
+        if session.folds and rules.successor is not None and not rules.are_stopped:
+            rules.are_stopped = True
+            slot = slot_of(ClientKey(rules.successor))
+            if self._is_member(slot):
+                state = moved_rules(session)
+                self._in_flight[session.key] = session, slot
+                message = HandFolds(session.key, rules.successor, session.client_id, session.instance, state)
+                self._channel.send(slot, message)
+        return session.key not in self._in_flight
+
+    def taken(self, reply: FoldsTaken) -> None:
+        """Let the client be disconnected, now that its rule state has arrived."""
+        if reply.former in self._in_flight:
+            self._finish(reply.former)
+
+    def tick(self) -> None:
+        """Stop waiting for rule state transfers to connection points that have left the cluster."""
+        for slot in {slot for _, slot in self._in_flight.values() if not self._is_member(slot)}:
+            self._abandon(slot)
+
+    def _is_member(self, slot: int) -> bool:
+        return self._membership.view is not None and slot in self._membership.view.connection_points
+
+    def _abandon(self, slot: int) -> None:
+        for key in [key for key, (_, receiver) in self._in_flight.items() if receiver == slot]:
+            self._finish(key)
+
+    def _finish(self, key: int) -> None:
+        session, _ = self._in_flight.pop(key)
+        if self._table.sessions.get(key & SESSION_MASK) is session:
+            self._table.touched[key & SESSION_MASK] = session
+
+    # At the new connection point -------------------------------------------------------------------------------------
+
+    def receive(self, sender: int, message: HandFolds) -> None:
+        """Store the rule state for the client's new session, and acknowledge it even if that session is gone."""
+        session = self._table.by_client_id.get(message.client_id)
+        if session is not None and (session.key, session.instance) == (message.successor, message.instance):
+            coming = session.rules.coming
+            if coming is not None and coming.state is None:
+                coming.state = message.state
+        self._channel.send(sender, FoldsTaken(message.former))
+
+    def move_over(self, session: Session, *, is_whole: bool) -> None:
+        """Resume or restart the rules of a client that has moved here.
+
+        Args:
+            is_whole: Whether the client received all output of its old rules. If not, the rules restart.
+        """
+        rules = session.rules
+        coming, rules.coming = rules.coming, None
+        if coming is None:
+            return
+        states: dict[int, MovedFold] = {}
+        if is_whole and coming.state is not None:
+            moved = _moved_rules(coming.state)
+            if moved.receives == rules.receives:
+                states, rules.taken_before = moved.folds, moved.marks
+                rules.retained = rules.retained | dict.fromkeys(moved.retained, self._validity.now_ms)
+        for folded in [one for one in session.folds.values() if one.awaits_state]:
+            restarted = partial(self._give_valid, wanted=folded.awaits_valid)
+            self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
+
+    def _give_valid(self, folded: FoldedSubscription[Session], *, wanted: bool) -> None:
+        """Feed the retained publications to a restarted rule, if its client requested them."""
+        subscriptions, number = folded.session.subscriptions, folded.number
+        held = subscriptions.held.get(number)
+        if wanted and held is not None and held.normal_form is not None:
+            folded.awaits_valid = True
+            initial = subscriptions.serving[number] = subscriptions.initials[number] = Initial(number, held.normal_form)
+            if not self._membership.recovering and held.change not in self._changes.in_flight:
+                self._validity.searches.ask(folded.session.key & SESSION_MASK, initial)

@@ -1,0 +1,139 @@
+"""Hands a departing connection point's retained publications to a peer, one acknowledged batch at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import islice
+
+from cluster.connection_point.retained.peers import ValidPeers
+from cluster.connection_point.retained.replacing import Replacing
+from cluster.connection_point.retained.searches import PIECE, PIECE_BYTES
+from cluster.connection_point.retained.store import (
+    Kept,
+    Key,
+    ValidPublications,
+    outward,
+)
+from cluster.messages import (
+    TakenValid,
+    TakeValid,
+)
+
+RETRY_MS = 1_000
+"""The pause before a departing connection point offers its retained publications again, after all peers refused."""
+
+
+@dataclass(slots=True)
+class _Progress:
+    """The progress of transferring a departing connection point's retained publications to another."""
+
+    receiver: int
+    refused: set[int] = field(default_factory=set)
+    """The connection points, by slot, that have refused the handover because they are departing too."""
+    after: Key | None = None
+    """The id of the last retained publication that the receiver has acknowledged."""
+    query: int = 0
+    chunk: list[tuple[Key, Kept]] = field(default_factory=list)
+    retry_ms: int | None = None
+
+
+class ValidHandover:
+    """The sending side of a handover. `Validity` is the receiving side.
+
+    Args:
+        is_written: Returns whether all changes of the store are on disk.
+    """
+
+    def __init__(
+        self,
+        peers: ValidPeers,
+        store: ValidPublications,
+        replacing: Replacing,
+        counters: dict[str, int],
+        is_written: Callable[[], bool],
+    ) -> None:
+        self._peers = peers
+        self._store = store
+        self._replacing = replacing
+        self._counters = counters
+        self._is_written = is_written
+        self.now_ms = 0
+        self.progress: _Progress | None = None
+        """None unless a handover is running."""
+        self._left = False  # whether the handover is complete
+
+    def leave(self) -> bool:
+        """Start or continue handing all retained publications to a peer; return whether the handover is complete.
+
+        No publications may be added after the first call.
+        """
+        others = self._peers.others
+        if len(self._replacing):
+            return False
+        if self._left or not len(self._store) or not others:
+            return self._is_written()
+        if self.progress is None:
+            self.progress = _Progress(others[0])
+            self._hand_over()
+        return False
+
+    def restart(self) -> None:
+        """Start again, because the peers have changed or may have lost a batch."""
+        self._left = False
+        if self.progress is not None:
+            self.progress = None
+            self.leave()
+
+    def tick(self) -> None:
+        """Retry a handover that all peers have refused."""
+        handover = self.progress
+        if handover is not None and handover.retry_ms is not None and self.now_ms >= handover.retry_ms:
+            handover.retry_ms = None
+            self._hand_over()
+
+    def stay(self) -> None:
+        """Cancel the handover, because this connection point is no longer departing."""
+        self.progress = None
+        self._left = False
+
+    def _hand_over(self) -> None:
+        """Send the next batch of publications, or finish the handover if none remain."""
+        handover = self.progress
+        assert handover is not None, "nobody leaves"
+        handover.chunk = list(islice(self._store.entries(self._store.keys_after(handover.after), self.now_ms), PIECE))
+        size = 0
+        for place, (_, kept) in enumerate(handover.chunk):
+            size += len(kept.payload)
+            if size > PIECE_BYTES and place:
+                del handover.chunk[place:]
+                break
+        if not handover.chunk:
+            self._left = True
+            self.progress = None
+            return
+        handover.query = self._peers.new_number()
+        publications = [outward(key, kept, self.now_ms) for key, kept in handover.chunk]
+        self._replacing.has_handed_over = True
+        self._peers.send_all([handover.receiver], TakeValid(handover.query, publications))
+
+    def taken(self, sender: int, answer: TakenValid) -> None:
+        handover = self.progress
+        if handover is None or handover.query != answer.query:
+            return
+        if answer.taken:
+            self._counters["valid_handed_over"] += len(handover.chunk)
+            for key, _ in handover.chunk:
+                self._store.handed_over(key)
+            handover.after = handover.chunk[-1][0]
+        else:
+            handover.refused.add(sender)
+            handover.after, handover.query = None, 0
+            staying = [slot for slot in self._peers.others if slot not in handover.refused]
+            if not staying:
+                # All peers are departing. Retry later: a connection point may join, or cancel its departure.
+                handover.refused.clear()
+                handover.retry_ms = self.now_ms + RETRY_MS
+                return
+            handover.receiver = staying[0]
+        self._hand_over()

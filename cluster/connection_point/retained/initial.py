@@ -1,0 +1,311 @@
+"""Selects the retained publications for a new subscription. Each is delivered once, before any live notification.
+
+Once the matchers have the subscription, its connection point queries all connection points, including itself. Earlier
+publications are in the results and later ones are matched live, so there is no gap. Results arrive in pages sorted by
+(publisher, instance, sequence), and are merged here. When connection points join or leave, all are queried again from
+the merge position, because publications may have moved.
+
+While one publication replaces another (`replacing.py`), the results may contain both, in either order. The older one is
+never delivered after the newer one. This requires tracking only versions whose replacement may be incomplete.
+Nor does an older one arrive live after the newer one was in the results (`in_flight.py`).
+
+A publication can be both in the results and matched live. If the live copy arrives first, that publication and the
+publisher's later ones are skipped in the results. If the result is delivered first, `admits` drops the live copy. A
+settled publication has no live copy in flight, so it is not tracked.
+
+A durable session persists the merge position and the deduplication state with its queue (`durable/`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from types import MappingProxyType
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from cluster.config import ClientLimits
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.retained.store import Key
+from cluster.language import decode_normal, normal_matches
+from cluster.messages import ValidPublication
+from cluster.wire import columns
+from cluster.wire.frames import NotifyValid
+from cluster.wire.split import is_split, publications_of, reading_count
+
+Origin = tuple[str, int]
+"""(publisher, instance), where the instance identifies one run of the publisher's program."""
+
+WAIT_MS = 3_000
+"""How long a search waits for publications that are in flight (`in_flight.py`).
+
+It exceeds the default `timing.machine_lost_ms`, so that a recovery starts before a lost one counts as delivered.
+"""
+
+
+@dataclass(slots=True)
+class PartialAnswer:
+    """The progress of a paginated search for retained publications at one connection point."""
+
+    after: Key | None
+    """The key after which the next page starts."""
+    buffer: deque[ValidPublication] = field(default_factory=deque)
+    ended: bool = False
+    query: int | None = None
+    """The id of the pending request, if any."""
+    waited_ms: int = 0
+    """How long the pages so far have waited for publications in flight."""
+
+
+class Initial:
+    """The merge and deduplication state for delivering retained publications to one new subscription."""
+
+    def __init__(self, number: int, normal_form: bytes) -> None:
+        self.number = number
+        self.normal_form = normal_form
+        self.upto: Key | None = None
+        """All retained publications up to this (publisher, instance, sequence) have been processed."""
+        self.asking = False
+        self.live_has_gaps = False
+        """Whether the subscription may have missed live publications.
+
+        If so, no retained publication is skipped on the assumption that it also arrives live.
+        """
+        self.parts: dict[int, PartialAnswer] = {}
+        self._ended = False
+        self._live_from: dict[Origin, int] = {}
+        self._given: dict[Origin, set[int]] = {}
+        self._floors: dict[int, int] = {}
+        self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
+
+    def ask(self, slots: Iterable[int], floors: Mapping[int, int] = MappingProxyType({})) -> None:
+        """Start or restart the search for retained publications at these connection points, continuing after `upto`.
+
+        Args:
+            floors: By slot, the version below which all replacements are complete.
+        """
+        self.asking = True
+        self._floors = dict(floors)
+        self.parts = {slot: PartialAnswer(self.upto) for slot in slots}
+        assert self.parts, "nobody to ask"
+
+    def due(self) -> list[tuple[int, PartialAnswer]]:
+        """Return (slot, progress) for each connection point whose next page should be requested."""
+        return [
+            (slot, part)
+            for slot, part in self.parts.items()
+            if not part.buffer and not part.ended and part.query is None
+        ]
+
+    def wait_after(self, part: PartialAnswer) -> Key | None:
+        """Return the id after which the next page must wait for publications in flight; None if it must not wait."""
+        if part.waited_ms >= WAIT_MS:
+            return None
+        if (after := part.after) is None:
+            return "", 0, 0
+        # `take` skips the rest of a publisher that already arrives live. Waiting for it would keep the search behind a
+        # fast publisher for ever.
+        return (after[0], after[1], 1 << 63) if self._arrives_live(after) else after
+
+    def _arrives_live(self, key: Key) -> bool:
+        """Return whether live delivery from this publisher began at or before this sequence, and has had no gap."""
+        return not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]
+
+    def queries(self) -> list[int]:
+        """Return the ids of the pending requests for pages of retained publications."""
+        return [part.query for part in self.parts.values() if part.query is not None]
+
+    def found(self, slot: int, publications: list[ValidPublication], upto: Key | None, *, ended: bool) -> None:
+        """Buffer a page of retained publications from a connection point."""
+        part = self.parts[slot]
+        part.query = None
+        part.buffer.extend(publications)
+        part.after = upto
+        part.ended = ended
+
+    @property
+    def over(self) -> bool:
+        """Whether all matching retained publications have been received and consumed."""
+        for part in self.parts.values():
+            if part.buffer or not part.ended:
+                return False
+        return self.asking
+
+    @property
+    def waits(self) -> bool:
+        """Whether the merge needs another page from some connection point before it can continue."""
+        for part in self.parts.values():  # noqa: SIM110 - twice as fast as `any`
+            if not part.buffer and not part.ended:
+                return True
+        return False
+
+    def take(
+        self,
+        most: int,
+        most_bytes: int,
+        wanted: Callable[[ValidPublication], bool] | None = None,
+        takes_original: Callable[[bytes], bool] | None = None,
+        string_bytes: int = ClientLimits().string_bytes,
+    ) -> tuple[list[ValidPublication], list[ValidPublication]]:
+        """Return the next retained publications to deliver, and those skipped because they also arrive live.
+
+        Args:
+            wanted: A final filter. A publication that it rejects may still be delivered live.
+            takes_original: Whether a split message is delivered whole. Otherwise its matching readings are delivered.
+            string_bytes: The limit for an attribute of such a reading.
+        """
+        chosen: list[ValidPublication] = []
+        passed: list[ValidPublication] = []
+        parts = self.parts.values()
+        while len(chosen) < most and most_bytes > 0:
+            heads = [part.buffer[0] for part in parts if part.buffer]
+            # A connection point whose next page is missing may hold a smaller key than all of these.
+            if not heads or (len(heads) < len(parts) and self.waits):
+                break
+            first = heads[0] if len(heads) == 1 else min(heads, key=_key)
+            key, count = _key(first), 1
+            if is_split(first.payload):
+                if takes_original is None or not takes_original(first.payload):
+                    # The readings have their own, smaller keys, so the smallest head must be chosen again.
+                    self._separate(key, string_bytes)
+                    continue
+                count = reading_count(first.payload)
+            contested = False  # whether the results may also contain an older version of its replacing key
+            for slot, part in self.parts.items():
+                if part.buffer and _key(part.buffer[0]) == key:
+                    contested = contested or part.buffer[0].version >= self._floors.get(slot, 0)
+                    # Two connection points can have the same publication after a retransmission or during a handover.
+                    other = part.buffer.popleft()
+                    if other.settled and not first.settled:
+                        first = other
+            # The position advances even if the publication is skipped below, so that a restarted search does not return
+            # it again.
+            self.upto = key
+            # A version that is older than one already seen for its replacing key has been replaced, although its
+            # connection point had not deleted it yet.
+            if first.key:
+                if first.version < self._newest.get(first.key, 0):
+                    continue
+                if contested:
+                    self._newest[first.key] = first.version
+            if self._arrives_live(key):
+                passed.append(first)
+                continue
+            if wanted is not None and not wanted(first):
+                continue
+            # A live copy may still be in flight. Record the sequences, one for each reading, so that `admits` drops it.
+            # The same goes for the values that it has replaced.
+            if not first.settled:
+                self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1), first.older)
+            chosen.append(first)
+            most_bytes -= len(first.payload) + len(first.publisher) + 24
+        return chosen, passed
+
+    def _separate(self, key: Key, string_bytes: int) -> None:
+        """Replace the split message at the head of the buffers by those of its matching readings that are still due."""
+        form = decode_normal(self.normal_form)
+        for buffer in (part.buffer for part in self.parts.values() if part.buffer and _key(part.buffer[0]) == key):
+            message = buffer.popleft()
+            for before, payload in enumerate(reversed(publications_of(message.payload, string_bytes))):
+                reading = msgspec.structs.replace(message, sequence=message.sequence - before, payload=payload)
+                is_due = self.upto is None or _key(reading) > self.upto  # a restarted search finds the message again
+                if is_due and normal_matches(form, msgspec.msgpack.decode(payload)):
+                    buffer.appendleft(reading)
+
+    # Restoring after a restart -------------------------------------------------------------------------------------
+
+    @property
+    def live_from(self) -> dict[Origin, int]:
+        """The first sequence received live from each publisher. Restore it with `came_live`."""
+        return self._live_from
+
+    def given(self) -> list[tuple[str, int, list[int]]]:
+        """Return the retained publications that were delivered and may arrive again as live notifications.
+
+        Each entry is (publisher, instance, sequences).
+        """
+        return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
+
+    def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
+        """After a restart, restore the list of delivered retained publications that may still arrive live."""
+        for publisher, instance, sequences in given:
+            self._given[publisher, instance] = set(sequences)
+
+    def came_live(self, origin: Origin, sequence: int) -> None:
+        """Record a live notification received before a restart. Call this in each publisher's sequence order."""
+        self._live_from.setdefault(origin, sequence)
+
+    def end(self) -> None:
+        """Record that the delivery of retained publications finished before a restart."""
+        self.asking = self._ended = True
+        self.parts = {}
+
+    # Live notifications --------------------------------------------------------------------------------------------
+
+    def admits(self, origin: Origin, sequence: int) -> bool:
+        """Return False for a live notification that was already delivered as a retained publication.
+
+        Call this in each publisher's sequence order.
+        """
+        given = self._given.get(origin)
+        if given is not None and sequence in given:
+            return False
+        if not self._ended:  # not `over`: a view change can restart the search until `prune` is called
+            self._live_from.setdefault(origin, sequence)
+        return True
+
+    def prune(self, came: Any) -> bool:
+        """Stop tracking the retained publications that can no longer arrive live; return whether any remain.
+
+        Call this only after initial delivery has finished.
+
+        Args:
+            came: A function that returns the last sequence received live from an origin.
+        """
+        self._ended = True
+        for origin in list(self._given):
+            last = came(origin)
+            left = {sequence for sequence in self._given[origin] if sequence > last}
+            if left:
+                self._given[origin] = left
+            else:
+                del self._given[origin]
+        return bool(self._given)
+
+
+def _key(publication: ValidPublication) -> Key:
+    return publication.publisher, publication.instance, publication.sequence
+
+
+def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
+    """Return the live notifications without the matches already delivered as retained publications."""
+    runs = columns.unpack(columns.UINT32, chunk.run)
+    sequences = columns.unpack(columns.UINT64, chunk.sequence)
+    matches = columns.unpack(columns.UINT32, chunk.matches)
+    numbers = columns.unpack(columns.UINT32, chunk.numbers)
+    kept = [True] * len(numbers)
+    place = 0
+    for run, sequence, count in zip(runs, sequences, matches, strict=True):
+        origin = chunk.runs[run][:2]
+        for hit in range(place, place + count):
+            initial = initials.get(numbers[hit])
+            if initial is not None and not initial.admits(origin, sequence):
+                kept[hit] = False
+        place += count
+    return chunk if all(kept) else chunk.with_hits(np.array(kept))
+
+
+def frame_of(number: int, publications: list[ValidPublication], *, last: bool) -> NotifyValid:
+    """Build the frame that delivers retained publications to the subscription with this number."""
+    runs: dict[tuple[str, int, int], int] = {}
+    run = sequence = lengths = b""  # a frame has a few hundred publications at most, and usually one
+    payloads = []
+    for one in publications:
+        run += runs.setdefault((one.publisher, one.instance, one.time_us), len(runs)).to_bytes(4, "little")
+        sequence += one.sequence.to_bytes(8, "little")
+        lengths += len(one.payload).to_bytes(4, "little")
+        payloads.append(one.payload)
+    return NotifyValid(number, last, list(runs), run, sequence, lengths, b"".join(payloads))

@@ -1,0 +1,240 @@
+"""Delivers the retained (valid) publications to new subscriptions that request them.
+
+The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
+session they go into its queue, which preserves that order even while the client is offline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+
+from cluster.config import Config
+from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
+from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.journal import Journal, Took
+from cluster.connection_point.records import Session
+from cluster.connection_point.retained.initial import Initial, frame_of
+from cluster.connection_point.retained.searches import PIECE
+from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.rules.conditions.audience import addressed_valid
+from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import Log, ValidPublication
+from cluster.wire.sequences import Watermarks
+
+SERVED_AT_ONCE = 32
+"""Maximum subscriptions per session that fetch retained publications at once. Each may buffer a page per peer."""
+
+FORGETTING_MS = 20_000
+"""The period in which every session's record of delivered retained publications is pruned once."""
+
+
+class InitialDelivery:
+    """Delivers retained publications to the new subscriptions that are waiting for them."""
+
+    def __init__(
+        self,
+        config: Config,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        watermarks: Watermarks,
+        journal: Journal,
+        validity: Validity,
+        folds: Folds,
+    ) -> None:
+        self._limits = config.client_limits
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._watermarks = watermarks
+        self._sweep = Sweep(self._table.sessions, FORGETTING_MS)
+        self._journal = journal
+        self._validity = validity
+        self._folds = folds
+
+    def look_about(self) -> None:
+        """Set the connection points to search for retained publications: those in the current or next cluster view."""
+        slots: set[int] = set()
+        for view in (self._membership.view, self._membership.next):
+            if view is not None:
+                slots.update(view.connection_points)
+        self._validity.view(slots)
+
+    def find(self) -> None:
+        """Advance the searches for retained publications, wake sessions with results, and answer unpublish requests."""
+        self._validity.searches.step()
+        if self._validity.warning:
+            self._out.append(Log(self._validity.warning))
+            self._validity.warning = ""
+        if self._validity.searches.found:
+            found, self._validity.searches.found = self._validity.searches.found, set()
+            for number in sorted({number for number, _ in found}):
+                session = self._table.sessions.get(number)
+                if session is not None:
+                    self._table.touched[number] = session
+        if self._validity.withdrawn:
+            withdrawn, self._validity.withdrawn = self._validity.withdrawn, []
+            for number, answer in withdrawn:
+                connection = self._table.connections.get(number)
+                if connection is not None and connection.session is not None:
+                    self._out.write(connection.session, answer)
+
+    def give(self, number: int, session: Session) -> None:
+        """Write retained publications to the client while it has credit, and request further pages."""
+        for initial in _being_served(session):
+            if not session.outbox.flight.credit:
+                return
+            self._validity.searches.ask_more(number, initial)
+            while not initial.waits and (credit := session.outbox.flight.credit):
+                if self._give_some(session, initial, credit):
+                    self._validity.searches.forget(number, initial)
+                    del session.subscriptions.serving[initial.number]
+                    if not initial.prune(self._watermarks.upto):
+                        _end(session, initial.number)
+                    break
+                self._validity.searches.ask_more(number, initial)
+
+    def _give_some(self, session: Session, initial: Initial, credit: int) -> bool:
+        """Write one frame of buffered retained publications; return whether the subscription now has all of them."""
+        given, passed = self._take(session, initial, min(credit, PIECE))
+        self._note_settled((*given, *passed))
+        if session.guard is not None:
+            given = session.guard.admitted_valid(given)
+        given = addressed_valid(session, initial.number, given)
+        over = initial.over
+        if initial.number in session.folds:
+            self._folds.take_valid(session, initial.number, given, last=over)
+            given = []
+        if given or over:
+            self._out.write(session, frame_of(initial.number, given, last=over))
+        if given:
+            self._counters["valid_given"] += len(given)
+            session.outbox.flight.add(len(given), sum([len(one.payload) + 28 for one in given]))
+        return over
+
+    def queue(self, number: int, session: Session, durable: DurableSession) -> None:
+        """Add retained publications to a durable session's queue while it has capacity, and request further pages."""
+        for initial in _being_served(session):
+            is_served = self._queue_some(session, durable, initial)
+            while (
+                not is_served
+                and durable.accepts_valid(initial.number)
+                and self._validity.searches.ask_more(number, initial)
+            ):
+                is_served = self._queue_some(session, durable, initial)
+            if is_served:
+                self._validity.searches.forget(number, initial)
+                durable.served(initial.number)
+                if initial.number in session.folds:
+                    self._folds.take_valid(session, initial.number, [], last=True)
+                if not initial.prune(self._came(session)):
+                    _end(session, initial.number)
+
+    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
+        """Queue the buffered retained publications; return whether the subscription now has all of them."""
+        while not initial.over and durable.accepts_valid(initial.number):
+            given, passed = self._take(session, initial, PIECE)
+            if not given and not passed:
+                break
+            for key in self._note_settled((*given, *passed)):
+                # Save the watermark, so that duplicates are detected after a restart.
+                self._journal.write(Took(*key, self._watermarks.upto(key)))
+            durable.received_from(one.publisher for one in (*given, *passed) if not one.is_final)
+            for one in (*given, *passed):
+                if one.settled and not one.is_final:
+                    durable.mark((one.publisher, one.instance), one.sequence)
+            given = addressed_valid(session, initial.number, given)
+            if session.guard is not None:
+                given = session.guard.admitted_valid(given)
+            if initial.number in session.folds:
+                self._folds.take_valid(session, initial.number, given, last=False)
+                given = []
+            durable.give(initial.number, given)
+            self._counters["valid_given"] += len(given)
+        return initial.over
+
+    def _take(
+        self, session: Session, initial: Initial, most: int
+    ) -> tuple[list[ValidPublication], list[ValidPublication]]:
+        def takes_original(message: bytes) -> bool:
+            is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.folds
+            return is_plain and session.permission.admits(message)
+
+        limits = self._limits
+        return initial.take(
+            most, limits.frame_bytes // 2, _wanted(session, initial), takes_original, limits.string_bytes
+        )
+
+    def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
+        """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
+
+        Retransmissions of these publications are then dropped.
+        """
+        origins: dict[tuple[str, int], None] = {}
+        for one in publications:
+            if one.settled and not one.is_final:
+                self._watermarks.raise_to((one.publisher, one.instance), one.sequence)
+                origins[one.publisher, one.instance] = None
+        return origins
+
+    def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
+        """Return a lookup from (publisher, instance) to the last sequence number seen live for this session."""
+        marks = session.queue.marks
+        return self._watermarks.upto if marks is None else marks.upto
+
+    def forget_given(self, elapsed_ms: int) -> None:
+        """Prune the next few sessions' records of delivered retained publications.
+
+        A record is needed only while the publication may still arrive as a live duplicate.
+        """
+        for session in self._sweep.batch(elapsed_ms):
+            for number, initial in list(session.subscriptions.initials.items()):
+                if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
+                    _end(session, number)
+
+    def forget(self, session: Session, number: int) -> None:
+        """Cancel the searches for retained publications of a session whose connection has closed."""
+        for initial in session.subscriptions.serving.values():
+            self._validity.searches.forget(number, initial)
+
+
+def _end(session: Session, number: int) -> None:
+    """Delete the record of a subscription's retained publications."""
+    initials = session.subscriptions.initials
+    del initials[number]
+    if not initials:
+        initials.clear()  # frees the hash table
+
+
+def _being_served(session: Session) -> Iterator[Initial]:
+    """Yield the subscriptions whose turn it is to fetch retained publications.
+
+    These are the session's first SERVED_AT_ONCE searching subscriptions. When one finishes, the next takes its place.
+    """
+    visited: set[int] = set()
+    while True:
+        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
+        unvisited = [initial for initial in islice(asking, SERVED_AT_ONCE) if initial.number not in visited]
+        if not unvisited:
+            return
+        visited.update(initial.number for initial in unvisited)
+        yield from unvisited
+
+
+def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
+    """Return a predicate that rechecks search results against the client's `$name` values; None if not needed."""
+    filters = session.context_filters
+    return (
+        None
+        if filters is None or initial.number not in filters.by_number
+        else partial(filters.takes_valid, initial.number)
+    )

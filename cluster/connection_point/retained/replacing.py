@@ -1,0 +1,510 @@
+"""Keeps one retained publication per key, such as an MQTT topic, across all publishers and connection points.
+
+Each key is a multi-writer register, after Attiya, Bar-Noy and Dolev (Journal of the ACM 42(1), 1995) and Lynch and
+Shvartsman (FTCS 1997). A publication stays at the connection point that accepted it, and the others delete older
+versions. All connection points must reply, not just a majority, because a dead one is restarted with its disk.
+
+A *claim* takes a batch of publications through three states. Withdrawing a key is a claim without a publication.
+
+    undecided   FindKeys asks every peer for its publication under each key and the highest version it knows.
+                Searches block at an undecided publication.
+    decided     The publication has a higher version than any reported, and is on disk. ReplaceValid makes every peer
+                delete lower versions. Peers reply once the deletion is on disk.
+    complete    All peers have replied, and the publication can be acknowledged.
+
+Why exactly one publication wins, and the right one:
+
+* Versions are unique (a counter and the slot), and only a higher version removes a publication. A delayed claim finds
+  the higher version in the replies and removes its own publication.
+* If B is published after A was acknowledged, every connection point knows A's version, so B's is higher. Of two
+  concurrent publications either may win, but the same one wins everywhere.
+* A reconnected publisher may retransmit to a second connection point while the first still processes the same
+  publications. The later sequence always wins: an earlier one that finds it is dropped, and a later one with a lower
+  version takes a new version.
+* The later sequence may be invisible, because it is undecided or another publisher has replaced it. So the earlier
+  claim pauses while the later claim is incomplete, and learns of that claim from FindKeys or FoundKeys. It continues if
+  the later one is refused or lost in a crash. A claim waits only for a sequence above all of its own, so claims cannot
+  deadlock.
+* Permission to replace is checked against the FoundKeys replies. If the key is replaced while they are in flight, the
+  claim queries again.
+* After a crash, decided claims are restored from disk and completed with the same versions. Publishers retransmit the
+  undecided publications. After a recovery or a membership change, all pending requests are sent again.
+* A departing connection point hands over its publications once its own claims are complete. The receiver claims them
+  with their existing versions, and keeps only those that the source still has, so a replaced one cannot reappear.
+* A claim can reach the receiver before the handover does, and the source after the receiver's check. A source that
+  deletes a publication therefore has the claim repeat its ReplaceValid, which then finds the receiver's copy.
+
+Subscribers may still receive live publications from different publishers in different orders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+
+import msgspec
+
+from cluster.connection_point.retained.store import Key, ValidPublications
+from cluster.messages import AboutValid, FindKeys, FoundKeys, KeyHolder, ReplacedValid, ReplaceValid
+
+SLOT_BITS = 11
+"""The number of low bits in a retained publication's version that identify the connection point.
+
+The higher bits are a counter.
+"""
+CLAIMED_AT_ONCE = 256
+POLL_MS = 1_000
+ASKED_AGAIN = 3
+"""The maximum number of retries when a retained publication changes while it is being replaced."""
+NOBODY: Key = ("", 0, 0)
+"""The placeholder publication id used when a key's retained publication is withdrawn rather than replaced."""
+
+Permits = Callable[[KeyHolder], bool]
+"""Returns whether a publisher may replace or withdraw this retained publication."""
+Deny = Callable[[int, str], None]
+"""Called with the sequence and the reason when a publication may not replace the retained one under its key."""
+Fits = Callable[[Key, list[KeyHolder]], bool]
+"""Returns whether a new publication is within the limits, given the retained publications that it would replace."""
+
+
+@dataclass(slots=True)
+class Claim:
+    """An attempt to replace the retained publications under a set of keys, at all connection points."""
+
+    number: int
+    keys: dict[str, Key]
+    source: int | None = None
+    """The slot of the connection point that is handing these publications over; None if they are newly published."""
+    permits: Permits | None = None
+    deny: Deny | None = None
+    done: Callable[[], None] | None = None
+    fits: Fits | None = None
+    query: int = 0
+    """The id of the pending request; 0 before the first request and during a disk write."""
+    asked_ms: int = 0
+    waiting: set[int] = field(default_factory=set)
+    found: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
+    """By key: (slot, publication) of the retained publications that other connection points have reported."""
+    decided: dict[str, int] = field(default_factory=dict)
+    """The version assigned to each key's new publication; empty until all connection points have replied."""
+    writing: int = 0
+    """The number of disk writes that must finish before the peers are asked to delete older versions."""
+    is_late: bool = False
+    """Whether another connection point replaced one of the retained publications during this attempt.
+
+    Permissions must then be checked again.
+    """
+    again: int = 0
+    contested: set[str] = field(default_factory=set)
+    """The keys for which the same publisher has a newer publication pending at another connection point."""
+    is_paused: bool = False
+    """Whether this attempt is waiting for another connection point to store a newer publication for the same key.
+
+    A paused attempt polls its peers.
+    """
+    must_repeat: bool = False
+    """Whether a peer has deleted a publication that it may have handed over, so that all peers are asked again."""
+
+
+class Replacing:
+    """Runs one connection point's attempts to replace retained publications (claims), and answers those of its peers.
+
+    Args:
+        number: Returns ascending request ids that no earlier incarnation has used.
+        send: Sends a message to the given slots.
+        send_written: Sends a message to one slot once all earlier writes are on disk.
+        when_written: Runs a callback once all earlier writes are on disk.
+    """
+
+    def __init__(
+        self,
+        slot: int,
+        store: ValidPublications,
+        number: Callable[[], int],
+        send: Callable[[list[int], AboutValid], None],
+        send_written: Callable[[int, AboutValid], None],
+        when_written: Callable[[Callable[[], None]], None],
+    ) -> None:
+        self._slot = slot
+        self._store = store
+        self._number = number
+        self._send = send
+        self._send_written = send_written
+        self._when_written = when_written
+        self._others: tuple[int, ...] = ()
+        self._count = 0  # the counter of the highest version seen
+        self._claims: dict[int, Claim] = {}  # incomplete claims, in ascending order of number
+        self._queries: dict[int, Claim] = {}
+        self._restricted: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
+        # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
+        self._pending: dict[tuple[str, str, int], set[int]] = {}
+        self._waiting: dict[int, list[Callable[[], None]]] = {}  # callbacks, by the number of the claim they wait for
+        self.now_ms = 0
+        self.last = 0
+        """The number of the most recent attempt to replace retained publications (claim)."""
+        self.has_handed_over = False
+        """Whether this process has ever sent its retained publications to a peer."""
+        self.withdrawals = 0
+        """The number of incomplete attempts to withdraw a key's retained publication."""
+        self.is_watched = False
+        """Whether an uplink has asked for removal notices, here or at a peer that has answered FindKeys.
+
+        It is never reset, because a needless notice does no harm. A cluster without uplinks publishes none.
+        """
+
+    def watch(self) -> None:
+        self.is_watched = True
+
+    def __len__(self) -> int:
+        return len(self._claims)
+
+    @property
+    def floor(self) -> int:
+        """A lower bound on the versions of this connection point's unfinished replacements of retained publications."""
+        if not self._claims:
+            return (self._count + 1) << SLOT_BITS
+        pending = [version for claim in self._claims.values() for version in claim.decided.values()]
+        return min(pending, default=(self._count + 1) << SLOT_BITS)
+
+    def claim(
+        self,
+        keys: dict[str, Key],
+        *,
+        source: int | None = None,
+        permits: Permits | None = None,
+        deny: Deny | None = None,
+        done: Callable[[], None] | None = None,
+        fits: Fits | None = None,
+    ) -> int:
+        """Start replacing the retained publications under these keys; return the attempt's number for `when`.
+
+        Args:
+            done: Called when the claim is complete, even after a recovery.
+        """
+        number = self.last = self._number()
+        claim = Claim(number, keys, source, permits, deny, done, fits)
+        self._add(claim)
+        self.withdrawals += done is not None
+        for key in keys if permits is not None else ():
+            self._restricted.setdefault(key, set()).add(number)
+        self._find(claim)
+        return number
+
+    def restore(self) -> None:
+        """Repeat the replacement for all restored keys, because any of them may have been incomplete at the crash."""
+        holders = self._store.holders()
+        for first in range(0, len(holders), CLAIMED_AT_ONCE):
+            some = holders[first : first + CLAIMED_AT_ONCE]
+            number = self._number()
+            claim = Claim(number, {key: place for key, place, _ in some})
+            self._add(claim)
+            claim.decided = {key: version for key, _, version in some}
+            self._hear(max(claim.decided.values()))
+
+    def when(self, number: int, action: Callable[[], None]) -> None:
+        """Call the action when all replacements up to this number are complete, unless a recovery begins first."""
+        first = next(iter(self._claims), None)
+        if first is None or number < first:
+            action()
+        else:
+            self._waiting.setdefault(number, []).append(action)
+
+    def void(self) -> None:
+        """Discard the pending callbacks at the start of a recovery.
+
+        The recovery retransmits the requests that they belong to.
+        """
+        self._waiting.clear()
+
+    def restart_queries(self, others: Iterable[int]) -> None:
+        """Set the peers, and resend the current request of every incomplete replacement."""
+        self._others = tuple(others)
+        for claim in list(self._claims.values()):
+            if not claim.decided:
+                self._find(claim)
+            elif not claim.writing:
+                self._replace(claim)
+
+    def tick(self, now_ms: int) -> None:
+        """Retry the paused attempts to replace retained publications."""
+        self.now_ms = now_ms
+        if not self._claims:
+            return
+        for claim in [claim for claim in self._claims.values() if claim.is_paused]:
+            if now_ms - claim.asked_ms >= POLL_MS or not self._is_blocked(claim):
+                self._find(claim)
+
+    def _add(self, claim: Claim) -> None:
+        self._claims[claim.number] = claim
+        for origin in _origins(claim):
+            self._pending.setdefault(origin, set()).add(claim.number)
+
+    def _find(self, claim: Claim) -> None:
+        """Start or restart a replacement's first phase, which asks all peers for their versions of its keys."""
+        claim.found = {}
+        claim.is_late = claim.is_paused = False
+        claim.contested.clear()
+        if not self._question(claim):
+            self._decide(claim)
+
+    def _replace(self, claim: Claim) -> None:
+        """Start a replacement's second phase, in which peers delete older versions. The new ones must be on disk."""
+        claim.must_repeat = False
+        if not self._question(claim):
+            self._complete(claim)
+
+    def _question(self, claim: Claim) -> bool:
+        """Send a replacement's current request to all peers under a new id; return False if there are no peers."""
+        self._queries.pop(claim.query, None)
+        claim.query = self._number()
+        claim.waiting = set(self._others)
+        if claim.waiting:
+            self._queries[claim.query] = claim
+            self._ask(claim)
+        return bool(claim.waiting)
+
+    def _ask(self, claim: Claim) -> None:
+        claim.asked_ms = self.now_ms
+        if claim.decided:
+            claims = [(key, version, *claim.keys[key]) for key, version in claim.decided.items()]
+            self._send(sorted(claim.waiting), ReplaceValid(claim.query, claims))
+        else:
+            places = list(claim.keys.values()) if claim.source is None else []
+            question = FindKeys(claim.query, list(claim.keys), claim.permits is not None, places)
+            self._send(sorted(claim.waiting), question)
+
+    def _decide(self, claim: Claim) -> None:
+        """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
+        if self._is_blocked(claim):
+            claim.is_paused, claim.asked_ms = True, self.now_ms
+            return
+        if claim.is_late and claim.again < ASKED_AGAIN:
+            claim.again += 1
+            self._find(claim)
+            return
+        for key in claim.keys if claim.permits is not None else ():
+            self._restricted[key].discard(claim.number)
+            if not self._restricted[key]:
+                del self._restricted[key]
+        for key, place in claim.keys.items():
+            if place in self._store.followed:
+                self._store.followed.remove(place)
+                continue
+            version = self._version(claim, key, place)
+            if not version:
+                if self._store.is_undecided(place):
+                    self._store.remove(place)
+                continue
+            claim.decided[key] = version
+            if self._store.is_undecided(place):
+                self._store.decide(place, version)
+            else:
+                # The publication is absent, withdrawn or expired, but it still removes older versions.
+                self._store.forget(key, version, place)
+        if claim.decided:
+            self._write(claim)
+        else:
+            self._complete(claim)
+
+    def _is_blocked(self, claim: Claim) -> bool:
+        return not all(self._is_superseded(claim, key) for key in claim.contested)
+
+    def _is_superseded(self, claim: Claim, key: str) -> bool:
+        """Return whether the same publisher is known to have retained a newer publication under this key."""
+        place = claim.keys[key]
+        found = claim.found.get(key, ())
+        return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
+
+    def _version(self, claim: Claim, key: str, place: Key) -> int:
+        """Return the version to assign to a publication, or 0 if the publication must be dropped."""
+        held = claim.found.get(key, [])
+        own = self._store.holder(key)
+        if own is not None:
+            held = [*held, (self._slot, own)]
+        if claim.source is not None:
+            version = self._store.version(place)  # 0 if it has been removed
+            there = claim.source not in self._others or (claim.source, version) in [
+                (slot, one.version) for slot, one in held
+            ]
+            return version if there and all(one.version <= version for _, one in held) else 0
+        if any(_is_followed(place, _place(one)) for _, one in held):
+            return 0
+        if claim.permits is not None and not all(claim.permits(one) for _, one in held):
+            if claim.deny is not None:
+                claim.deny(place[2], f"this user may not replace what is valid under the key {key!r}")
+            return 0
+        if claim.fits is not None and not claim.fits(place, [one for _, one in held]):
+            return 0
+        return self._next_version()
+
+    def _next_version(self) -> int:
+        self._count += 1
+        return self._count << SLOT_BITS | self._slot
+
+    def _write(self, claim: Claim) -> None:
+        """Ask the peers to delete older versions, once the replacement's new versions are on disk."""
+        self._queries.pop(claim.query, None)
+        claim.query, claim.waiting = 0, set()
+        claim.writing += 1
+        self._when_written(partial(self._written, claim))
+
+    def _written(self, claim: Claim) -> None:
+        claim.writing -= 1
+        if not claim.writing:
+            self._replace(claim)
+
+    def _complete(self, claim: Claim) -> None:
+        self._queries.pop(claim.query, None)
+        del self._claims[claim.number]
+        for key, version in claim.decided.items():  # an older publication may have been handed over meanwhile
+            self._store.forget(key, version, claim.keys[key])
+        for origin in _origins(claim):
+            self._pending[origin].remove(claim.number)
+            if not self._pending[origin]:
+                del self._pending[origin]
+        if claim.done is not None:
+            self.withdrawals -= 1
+            claim.done()
+        first = next(iter(self._claims), None)
+        for number in sorted(self._waiting):
+            if first is not None and number >= first:
+                break
+            for action in self._waiting.pop(number):
+                action()
+
+    def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceValid | ReplacedValid) -> None:
+        """Handle a request or reply from another connection point."""
+        match content:
+            case FindKeys(query, keys, payloads, places):
+                holders = [(key, holder) for key in keys if (holder := self._store.holder(key)) is not None]
+                # Only a claim that checks permissions needs the payloads.
+                if not payloads:
+                    holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
+                contested = self._contest(keys, places) if places else []
+                self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested, self.is_watched))
+            case FoundKeys(query, version, holders, contested, is_watched):
+                self.is_watched |= is_watched
+                # Even a stale reply advances the counter. The next version assigned here must exceed all that the peer
+                # knows.
+                self._hear(version)
+                claim = self._answered(query, sender)
+                if claim is not None:
+                    claim.contested.update(contested)
+                    for key, holder in holders:
+                        claim.found.setdefault(key, []).append((sender, holder))
+                    if not claim.waiting:
+                        self._decide(claim)
+            case ReplaceValid(query, claims):
+                higher, count = [], len(self._store)
+                for key, version, publisher, instance, sequence in claims:
+                    self._hear(version)
+                    # These local claims may be about to check permissions against the publication that is replaced
+                    # here, so they must query again.
+                    for number in self._restricted.get(key, ()):
+                        self._claims[number].is_late = True
+                    holder = self._give_way(key, version, (publisher, instance, sequence))
+                    if holder is not None:
+                        higher.append((key, msgspec.structs.replace(holder, payload=b"")))
+                # A publication that was just deleted may live on at the receiver of a handover. The sender then repeats
+                # its request, to reach that copy.
+                may_have_copy = self.has_handed_over and len(self._store) < count
+                # If the reply preceded the disk write, a crash could restore a publication whose replacement has been
+                # acknowledged.
+                self._send_written(sender, ReplacedValid(query, higher, may_have_copy))
+            case ReplacedValid(query, higher, may_have_copy):
+                claim = self._answered(query, sender)
+                if claim is not None:
+                    claim.must_repeat |= may_have_copy
+                    for key, holder in higher:
+                        self._beaten(claim, key, holder)
+                    # `_beaten` may have given the claim a higher version, which clears `query`. The second phase then
+                    # starts again once that version is on disk.
+                    if claim.query and not claim.waiting:
+                        (self._replace if claim.must_repeat else self._complete)(claim)
+
+    def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
+        """Detect conflicts when one publisher is replacing the same keys both here and at a peer.
+
+        Mark the earlier undecided local claims as contested, and return the keys for which a local claim is later.
+        """
+        last = _last_sequence(places)
+        contested = []
+        for key, (publisher, instance, sequence) in zip(keys, places, strict=True):
+            claims = [self._claims[number] for number in self._pending.get((key, publisher, instance), ())]
+            if any(claim.keys[key][2] > last for claim in claims):
+                contested.append(key)
+            for claim in claims:
+                if not claim.decided and sequence > _last_sequence(claim.keys.values()):
+                    claim.contested.add(key)
+        return contested
+
+    def _hear(self, version: int) -> None:
+        self._count = max(self._count, version >> SLOT_BITS)
+
+    def _answered(self, query: int, sender: int) -> Claim | None:
+        """Record a peer's reply, and return the replacement that it belongs to; None if it is stale or a duplicate."""
+        claim = self._queries.get(query)
+        if claim is None or sender not in claim.waiting:
+            return None
+        claim.waiting.discard(sender)
+        return claim
+
+    def _give_way(self, key: str, version: int, place: Key) -> KeyHolder | None:
+        """Resolve a conflict between the local retained publication for a key and a peer's.
+
+        Delete the local publication if the peer's supersedes it. Return the local one if it is newer.
+        """
+        holder = self._store.holder(key)
+        if holder is not None and holder.version < version and _is_followed(place, _place(holder)):
+            # The same publisher sent the local publication later, so the local one needs the higher version.
+            for claim in self._claims.values():
+                if claim.keys.get(key) == _place(holder) and key in claim.decided:
+                    self._raise(claim, key)
+        self._store.forget(key, version, place)
+        holder = self._store.holder(key)
+        return holder if holder is not None and holder.version > version else None
+
+    def _beaten(self, claim: Claim, key: str, holder: KeyHolder) -> None:
+        """Handle a peer's reply that it holds a newer version for the key.
+
+        Normally the local publication is deleted. If the same publisher sent the local one later, it gets a higher
+        version instead.
+        """
+        self._hear(holder.version)
+        place, version = claim.keys[key], claim.decided[key]
+        if version > holder.version or self._store.version(place) != version:
+            return
+        if _is_followed(_place(holder), place):
+            self._raise(claim, key)
+        else:
+            self._store.remove(place)
+
+    def _raise(self, claim: Claim, key: str) -> None:
+        """Give the key's publication a version above all known ones, and ask the peers again to delete older ones."""
+        claim.decided[key] = self._next_version()
+        self._store.decide(claim.keys[key], claim.decided[key])
+        self._write(claim)
+
+
+def _origins(claim: Claim) -> list[tuple[str, str, int]]:
+    """Return (key, publisher, instance) for each newly published message in a claim.
+
+    The list is empty if a departing peer handed the publications over.
+    """
+    if claim.source is not None:
+        return []
+    return [(key, publisher, instance) for key, (publisher, instance, _) in claim.keys.items()]
+
+
+def _last_sequence(places: Iterable[Key]) -> int:
+    return max(sequence for _, _, sequence in places)
+
+
+def _place(holder: KeyHolder) -> Key:
+    return holder.publisher, holder.instance, holder.sequence
+
+
+def _is_followed(one: Key, other: Key) -> bool:
+    """Return whether `other` is a later publication from the same publisher instance as `one`."""
+    return one[:2] == other[:2] and one[2] < other[2]

@@ -1,0 +1,109 @@
+"""Finds one page of the retained publications that match a filter, in the order of their ids."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Set
+
+from cluster.connection_point.retained.index import Key, intersection
+from cluster.connection_point.retained.store import ValidPublications, attributes_of, outward
+from cluster.language import normal_matches
+from cluster.language.normal import NormalForm
+from cluster.messages import ValidPublication
+from cluster.wire.split import READINGS, readings_in
+
+SORTED_MAX = 2_000
+"""The maximum number of candidate ids that a search sorts.
+
+With more candidates, it picks them from the store's sorted ids, at about 0.1 µs per id.
+"""
+IDS_PER_LOOK = 16
+"""Selecting this many candidates costs about as much as evaluating a small filter once."""
+
+
+class ValidSearch:
+    """An incremental search that produces one page of the retained publications that match a filter.
+
+    The search may miss publications that are added after its first step. The subscription receives those live.
+    """
+
+    def __init__(
+        self, form: NormalForm, after: Key | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
+    ) -> None:
+        self._form = form
+        self.cost = cost
+        """The cost of evaluating the filter once, relative to a small filter."""
+        self.after = after
+        self._most = most
+        self._bytes_left = most_bytes
+        self._looks_left = most_looked_at
+        self._sorted: list[Key] | None = None  # the candidates, if they are few
+        self._sets: list[Set[Key]] | None = None  # the sets that all contain each candidate
+        self.wait_after: Key | None = None
+        """See `FindValid.wait_after`."""
+        self.found: list[ValidPublication] = []
+        self.ended = False
+        self.waits = False
+        """Whether the search is waiting for a publication to be assigned its version.
+
+        Until then, that publication may still be dropped.
+        """
+
+    @property
+    def full(self) -> bool:
+        """Whether the page is ready to send, because the search has ended or reached a size or scan limit."""
+        return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
+
+    @property
+    def awaited(self) -> list[ValidPublication]:
+        """The results that must not be in flight when the page is sent."""
+        after = self.wait_after
+        return [one for one in self.found if after is not None and (one.publisher, one.instance, one.sequence) > after]
+
+    def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
+        """Test up to `looks` more candidates against the filter, and return the cost.
+
+        One unit of cost is one evaluation of a small filter.
+        """
+        selecting = self._select(store, now_ms) if self._sets is None else 0
+        count = 0
+        self.waits = False
+        for key, valid in store.entries(self._candidates(store), now_ms):
+            if count >= looks or self.full:
+                break
+            if not valid.decided:
+                self.waits = True
+                break
+            count += 1
+            self._looks_left -= 1
+            self.after = key
+            attributes = attributes_of(valid.payload)
+            if READINGS in attributes:
+                readings = readings_in(attributes)
+                count += len(readings)
+                is_match = any(normal_matches(self._form, reading) for reading in readings)
+            else:
+                is_match = normal_matches(self._form, attributes)
+            if is_match:
+                self.found.append(outward(key, valid, now_ms))
+                self._bytes_left -= len(valid.payload) + len(key[0]) + 24
+        else:
+            self.ended = True
+        return max(count, 1) * self.cost + selecting
+
+    def _select(self, store: ValidPublications, now_ms: int) -> int:
+        """Look up the candidates in the index, and return the work done."""
+        self._sets = store.index.candidates(self._form, now_ms)
+        if self._sets is None:
+            return 0
+        if len(self._sets[0]) <= SORTED_MAX:
+            self._sorted = sorted(intersection(self._sets))
+        return len(self._sets[0]) // IDS_PER_LOOK
+
+    def _candidates(self, store: ValidPublications) -> Iterable[Key]:
+        if self._sorted is not None:
+            return self._sorted if self.after is None else self._sorted[bisect_right(self._sorted, self.after) :]
+        keys = store.keys_after(self.after)
+        for one in self._sets or ():
+            keys = filter(one.__contains__, keys)
+        return keys

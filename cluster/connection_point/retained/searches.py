@@ -1,0 +1,191 @@
+"""Searches all connection points for the retained publications that match new subscriptions, one page at a time.
+
+Searches share a scan budget in each round, so that a large one does not delay live traffic.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from cluster.connection_point.retained.in_flight import InFlight
+from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.peers import ValidPeers
+from cluster.connection_point.retained.replacing import Replacing
+from cluster.connection_point.retained.search import ValidSearch
+from cluster.connection_point.retained.store import (
+    Key,
+    ValidPublications,
+)
+from cluster.errors import CodecError
+from cluster.language import decode_normal
+from cluster.messages import (
+    FindValid,
+    FoundValid,
+    ValidPublication,
+)
+from cluster.messages.retained import ValidSearches
+
+LOOKS = 200
+"""How many retained publications one search step may scan with a small filter, at about 5 us each."""
+DIRECT_LOOKS = 8
+"""A local search that scans at most this many retained publications is answered at once instead of being queued."""
+LOOKS_BYTES = 500
+"""A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
+INDEXED_PER_LOOK = 4
+"""Adding this many publications to a new attribute index costs about as much as testing one against a filter."""
+PIECE = 256
+PIECE_BYTES = 32 << 10
+"""The payload size at which a page of results is full."""
+PIECE_LOOKS = 20_000
+"""The number of retained publications scanned after which a page of results is sent even if it is not full."""
+Asker = tuple[int, int]
+"""(session number, subscription number)."""
+
+
+class Searches:
+    """Requests pages for this connection point's subscriptions, and produces the pages that its peers request."""
+
+    def __init__(self, peers: ValidPeers, store: ValidPublications, replacing: Replacing, in_flight: InFlight) -> None:
+        self._peers = peers
+        self._store = store
+        self._replacing = replacing
+        self._in_flight = in_flight
+        self.now_ms = 0
+        self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
+        self._asking: dict[Asker, Initial] = {}
+        self._pieces: dict[tuple[int, int], ValidSearch] = {}  # running searches, by (requester's slot, request id)
+        self._held_up: dict[tuple[int, int], ValidSearch] = {}  # searches blocked at an undecided publication
+        self._unsent: dict[int, list[FindValid | FoundValid]] = {}  # by peer's slot; `step` sends them as one message
+        self._direct_looks = LOOKS  # what `ask_more` may still scan in this round
+        self._decisions = 0  # `store.decisions` when the blocked searches were last retried
+        self._floors: dict[int, int] = {}  # by slot, the highest `FoundValid.floor` received
+        self.found: set[Asker] = set()
+        """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
+
+    def __len__(self) -> int:
+        return len(self._queries) + len(self._pieces) + len(self._held_up)
+
+    def drop(self) -> None:
+        """Drop the running searches and the unsent messages, because a recovery starts."""
+        self._pieces.clear()
+        self._held_up.clear()
+        self._unsent.clear()
+        self._in_flight.clear()
+
+    def restart(self) -> None:
+        """Request all pending pages again."""
+        self._queries.clear()
+        for asker, initial in self._asking.items():
+            initial.ask(self._peers.slots, self._floors)
+            self.found.add(asker)
+
+    def received(self, sender: int, content: FindValid | FoundValid | ValidSearches) -> None:
+        match content:
+            case FindValid(query, after, normal_form, wait_after):
+                self._pieces[sender, query] = _search(sender, normal_form, after, wait_after)
+            case FoundValid():
+                self._found(content)
+            case ValidSearches(messages):
+                for message in messages:
+                    self.received(sender, message)
+
+    def ask(self, session: int, initial: Initial) -> None:
+        """Start the search for a new subscription's retained publications. The matchers must have the subscription."""
+        initial.ask(self._peers.slots, self._floors)
+        self._asking[session, initial.number] = initial
+        self.found.add((session, initial.number))
+
+    def ask_more(self, session: int, initial: Initial) -> bool:
+        """Request the next page from each connection point whose previous page has been consumed.
+
+        Return whether this connection point's own page is ready, which it is if the round's scan budget allowed.
+        """
+        is_ready = False
+        for slot, part in () if self._peers.is_silent else initial.due():
+            search, wait_after = None, initial.wait_after(part)
+            if slot == self._peers.slot:
+                search = _search(slot, initial.normal_form, part.after, wait_after)
+                if self._direct_looks > 0:
+                    self._direct_looks -= search.step(self._store, self.now_ms, max(DIRECT_LOOKS // search.cost, 1))
+                if search.ended and not any(map(self._in_flight.includes, search.awaited)):
+                    self._take_page(initial, slot, search.found, search.after, True, self._replacing.floor)
+                    is_ready = True
+                    continue
+            part.query = self._peers.new_number()
+            self._queries[part.query] = ((session, initial.number), initial, slot)
+            if search is None:
+                request = FindValid(part.query, part.after, initial.normal_form, wait_after)
+                self._unsent.setdefault(slot, []).append(request)
+            else:
+                self._pieces[slot, part.query] = search
+        return is_ready
+
+    def forget(self, session: int, initial: Initial) -> None:
+        """Stop the search for a subscription that has received all results or has been closed."""
+        self._asking.pop((session, initial.number), None)
+        self.found.discard((session, initial.number))
+        for query in initial.queries():
+            self._queries.pop(query, None)
+
+    def _found(self, answer: FoundValid) -> None:
+        asked = self._queries.pop(answer.query, None)
+        if asked is not None:
+            asker, initial, slot = asked
+            initial.parts[slot].waited_ms += answer.waited_ms
+            self._take_page(initial, slot, answer.publications, answer.upto, answer.ended, answer.floor)
+            self.found.add(asker)
+
+    def _take_page(
+        self, initial: Initial, slot: int, found: list[ValidPublication], upto: Key | None, ended: bool, floor: int
+    ) -> None:
+        initial.found(slot, found, upto, ended=ended)
+        if floor > self._floors.get(slot, 0):
+            self._floors[slot] = floor
+
+    @property
+    def busy(self) -> bool:
+        """Whether `step` has a search to advance, a request to send or an index to build."""
+        return bool(self._pieces or self._unsent or self._store.index.building)
+
+    def step(self) -> None:
+        """Advance the searches for retained publications round-robin within a scan budget, and send finished pages."""
+        if self._decisions != self._store.decisions:
+            self._decisions = self._store.decisions
+            self._pieces |= self._held_up
+            self._held_up = {}
+        if self._store.index.building is not None:
+            self._store.build_index(LOOKS * INDEXED_PER_LOOK)
+        left = self._direct_looks = LOOKS
+        while self._pieces and left > 0:
+            key = next(iter(self._pieces))
+            piece = self._pieces.pop(key)
+            left -= piece.step(self._store, self.now_ms, max(left // (piece.cost * (1 + len(self._pieces))), 1))
+            if not piece.full:
+                (self._held_up if piece.waits else self._pieces)[key] = piece  # requeue at the back
+                continue
+            sender, query = key
+            answer = FoundValid(query, piece.found, piece.after, piece.ended, self._replacing.floor)
+            self._in_flight.when_delivered(piece.awaited, partial(self._answer, sender, answer, self.now_ms))
+        while self._unsent:
+            slot, messages = self._unsent.popitem()
+            self._peers.send_all([slot], messages[0] if len(messages) == 1 else ValidSearches(messages))
+
+    def _answer(self, asker: int, answer: FoundValid, found_ms: int) -> None:
+        answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)
+        if asker == self._peers.slot:
+            self._found(answer)
+        else:
+            self._unsent.setdefault(asker, []).append(answer)
+
+
+def _search(asker: int, normal_form: bytes, after: Key | None, wait_after: Key | None) -> ValidSearch:
+    try:
+        form = decode_normal(normal_form)
+    except CodecError as error:
+        raise AssertionError(f"connection point {asker} asks with {error}") from error
+    cost = 1 + len(normal_form) // LOOKS_BYTES
+    search = ValidSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
+    search.wait_after = wait_after
+    return search

@@ -1,0 +1,427 @@
+"""Sends and answers the requests about retained (valid) publications between connection points.
+
+    FindValid      Return one page of the publications that match a new subscription's filter (`searches.py`).
+    ValidSearches  Several FindValid requests and replies, which one round has produced for the same peer.
+    WithdrawValid  Delete an unpublished publication. The client gets Done when all connection points have replied.
+    TakeValid      Store these publications. A departing connection point sends them last (`handover.py`).
+    FindKeys, ReplaceValid    The two phases of replacing a publication (`replacing.py`).
+
+The peer channel delivers these messages reliably, so they have no timeouts. After a recovery or a membership change,
+all pending requests are sent again, because a peer may have lost them or publications may have moved. All requests are
+idempotent.
+
+Withdrawals and handovers are acknowledged only once they are on disk. A departing connection point also waits until the
+publications that it has handed over are deleted from its own disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from cluster.config import Config
+from cluster.connection_point.journal import Journal, OfValid, Recovered
+from cluster.connection_point.retained.handover import ValidHandover
+from cluster.connection_point.retained.in_flight import InFlight
+from cluster.connection_point.retained.peers import SendTo, ValidPeers
+from cluster.connection_point.retained.replacing import NOBODY, Deny, Permits, Replacing
+from cluster.connection_point.retained.searches import Searches
+from cluster.connection_point.retained.store import (
+    Kept,
+    Key,
+    ValidPublications,
+    inward,
+    well_formed,
+)
+from cluster.errors import NotPermittedError
+from cluster.helpers.empty import NO_DICT
+from cluster.messages import (
+    AboutValid,
+    FindKeys,
+    FindValid,
+    FoundKeys,
+    FoundValid,
+    KeyHolder,
+    ReplacedValid,
+    ReplaceValid,
+    TakenValid,
+    TakeValid,
+    WithdrawnValid,
+    WithdrawValid,
+)
+from cluster.messages.retained import ValidSearches
+from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
+from cluster.wire.results import ACKNOWLEDGER
+from cluster.wire.retention import REMOVALS, WITHDRAWALS, removal_notice, withdrawal_notice
+from cluster.wire.split import is_split, publications_of
+
+WARNING_MS = 60_000
+"""The minimum interval between log lines about publications that a limit kept from being retained."""
+WITHDRAWALS_IN_FLIGHT = 1024
+AUTHORISED_AT_ONCE = 16
+"""The maximum number of retained publications to replace per request when each needs a permission check."""
+
+
+@dataclass(slots=True)
+class Withdrawal:
+    """An unpublish request that is waiting for replies from other connection points.
+
+    If the publisher's instance is unknown, a first round collects the instances in `found`. A second round sends them
+    to all connection points, because the publication may be in transit between two of them.
+    """
+
+    session: int
+    request: int
+    publisher: str
+    instances: list[int] | None
+    sequence: int
+    found: set[int]
+    waiting: set[int]
+
+
+class Validity:
+    """Owns a connection point's retained publications, and exchanges requests about them with its peers."""
+
+    def __init__(self, slot: int, incarnation: int, config: Config, send: SendTo, journal: Journal) -> None:
+        self._peers = ValidPeers(slot, incarnation, send)
+        self._settings = config.valid
+        self._limits = config.client_limits
+        self._journal = journal
+        self._written = 0
+        """The journal batch that contains the store's latest write."""
+        self.store = ValidPublications(config.valid, self._write)
+        self.replacing = Replacing(
+            slot, self.store, self._peers.new_number, self._peers.send_all, self._send_when_written, self._when_written
+        )
+        self.now_ms = 0
+        self._withdrawals: dict[int, Withdrawal] = {}
+        self.withdrawn: list[tuple[int, Done | Refused]] = []
+        """(connection, reply) for each finished unpublish request. The consumer clears this list."""
+        self.report: Callable[[str, bytes, Callable[[], None] | None], None] | None = None
+        """`DetachedPublishers.report`, which is constructed later."""
+        self.warning = ""
+        """A line for the operator's log. The consumer clears it."""
+        self._next_warning_ms = 0
+        names = ("valid_kept", "valid_not_kept", "valid_expired", "valid_handed_over", "valid_restored")
+        self.counters = dict.fromkeys(names, 0)
+        self.in_flight = InFlight()
+        self.searches = Searches(self._peers, self.store, self.replacing, self.in_flight)
+        self.handover = ValidHandover(self._peers, self.store, self.replacing, self.counters, self._is_written)
+
+    def gauges(self) -> dict[str, int]:
+        return self.counters | {
+            "valid_publications": len(self.store),
+            "valid_bytes": self.store.bytes,
+            "valid_full": int(self.store.is_full),
+            "valid_questions": len(self.searches) + len(self._withdrawals) + len(self.replacing),
+        }
+
+    # Persistence --------------------------------------------------------------------------------------------------
+
+    def _write(self, write: OfValid) -> None:
+        self._journal.write(write)
+        if self.store.unnoted:
+            self._journal.changed(self.store)
+        self._written = self._journal.present
+
+    def _is_written(self) -> bool:
+        return self._journal.has(self._written)
+
+    def _when_written(self, action: Callable[[], None]) -> None:
+        self._journal.when(self._written, action)
+
+    def when(self, batch: int, claim: int, action: Callable[[], None]) -> None:
+        """Run a callback once earlier disk writes and replacements of retained publications have finished.
+
+        It waits for the journal batch `batch`, and for the claims numbered up to `claim`. The action is discarded if a
+        recovery begins before the claims are complete.
+        """
+        self.replacing.when(claim, partial(self._journal.when, batch, action))
+
+    def restore(self, recovered: Recovered, now_us: int) -> None:
+        """Restore the retained publications from disk, and finish their replacements. `now_us` is wall-clock time."""
+        self.store.restore(recovered, now_us, self.now_ms)
+        self.replacing.restore()
+        self.counters["valid_restored"] += len(self.store)
+
+    # Publishing ---------------------------------------------------------------------------------------------------
+
+    def keep(
+        self,
+        publisher: str,
+        instance: int,
+        first_sequence: int,
+        time_us: int,
+        payloads: Iterable[bytes],
+        for_ms: int,
+        keys: Sequence[str] = (),
+        permits: Permits | None = None,
+        deny: Deny | None = None,
+        user_most: int | None = None,
+        *,
+        login: str = "",
+        is_mqtt: bool = False,
+        older: Mapping[int, Sequence[int]] = NO_DICT,
+    ) -> list[tuple[int, str]]:
+        """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
+
+        Args:
+            keys: Each publication's replacing key, or "". Replacement is done when claim `replacing.last` is complete.
+            permits: Checks whether the publisher may replace a publication; None allows all.
+            deny: Called for each publication that fails that check, or is found to exceed a limit after this call.
+            user_most: The maximum number of valid publications for the publisher's user.
+            login: The publisher's user, or "" in a cluster without users.
+            is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
+            older: The result of `RecentValues.add`.
+        """
+        until_us: int | None = None
+        expires_ms: int | None = None
+        reason: str | None = None
+        if for_ms != UNTIL_UNPUBLISHED:
+            until_us = time_us + 1000 * for_ms
+            expires_ms = self.now_ms + for_ms
+            if for_ms > self._settings.for_s_max * 1000 and not is_mqtt:
+                reason = f"valid for {for_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
+        not_kept: list[tuple[int, str]] = []
+        # Without peers, a claim calls `fits` before this method returns, and a refusal is part of the result. With
+        # peers, the call comes later, and only `deny` can still report the refusal.
+        has_returned = False
+
+        def fits(key: Key, replaced: list[KeyHolder]) -> bool:
+            why_not = self.store.shortage(key, replaced, user_most, login) if self.store.is_undecided(key) else None
+            self._count_outcome(publisher, why_not)
+            if why_not is not None and not has_returned:
+                not_kept.append((key[2], f"not kept as valid: {why_not}"))
+            elif why_not is not None and deny is not None:
+                deny(key[2], why_not)
+            return why_not is None
+
+        claimed: dict[str, Key] = {}
+        for place, payload in enumerate(payloads):
+            key = (publisher, instance, first_sequence + place)
+            if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
+                continue  # the matchers will reject it
+            kept = Kept(time_us, until_us, expires_ms, False, payload)
+            if keys and keys[place]:
+                kept.key, kept.decided, kept.older = keys[place], False, older.get(key[2], ())
+                if self.store.is_followed(kept.key, key):
+                    continue  # a retransmission of a publication that has been replaced
+            is_new = key not in self.store
+            why_not = reason or self.store.add(key, kept, user_most, login)
+            # A publication with a key is only admitted provisionally, so `fits` counts its outcome.
+            if why_not is not None or not kept.key:
+                self._count_outcome(publisher, why_not)
+            if why_not is not None:
+                not_kept.append((key[2], f"not kept as valid: {why_not}"))
+            # A retransmission that is already stored has had its claim. Of several new publications with the same key,
+            # only the last is claimed.
+            if kept.key and is_new and key in self.store:
+                if kept.key in claimed:
+                    self.store.remove(claimed[kept.key])
+                claimed[kept.key] = key
+        claims = list(claimed.items())
+        # For a permission check, the peers reply with the payloads of their publications. Small claims bound the size
+        # of those replies.
+        most = len(claims) if permits is None else AUTHORISED_AT_ONCE
+        for first in range(0, len(claims), most or 1):
+            self.replacing.claim(dict(claims[first : first + most]), permits=permits, deny=deny, fits=fits)
+        has_returned = True
+        return sorted(not_kept)
+
+    def _count_outcome(self, publisher: str, why_not: str | None) -> None:
+        self.counters["valid_kept" if why_not is None else "valid_not_kept"] += 1
+        if why_not is not None and self.now_ms >= self._next_warning_ms:
+            self._next_warning_ms = self.now_ms + WARNING_MS
+            self.warning = (
+                f"a message of client {publisher!r:.100} was delivered but not retained: {why_not}. The limits are in"
+                " the configuration's section `valid` and in a role's `valid_publications`"
+            )
+
+    def settle(self, publisher: str, instance: int, first: int, last: int, rejected: Iterable[int]) -> int:
+        """Mark the retained publications `first` to `last` as fully delivered, and remove the rejected ones.
+
+        Return the journal batch that must be on disk before they are acknowledged, or 0 for none.
+        """
+        for sequence in rejected:
+            self.store.remove((publisher, instance, sequence))
+        return self._written if self.store.settle(publisher, instance, first, last) else 0
+
+    # Peers --------------------------------------------------------------------------------------------------------
+
+    def view(self, slots: Iterable[int]) -> None:
+        """Set the connection points to query, and restart all pending requests if that set has changed."""
+        slots = tuple(sorted({*slots, self._peers.slot}))
+        if slots != self._peers.slots:
+            self._peers.slots = slots
+            self._restart_queries()
+
+    def silence(self) -> None:
+        """Drop the searches for retained publications when a recovery starts, and send nothing until `go_on`."""
+        self._peers.is_silent = True
+        self.searches.drop()
+        self.replacing.void()
+
+    def go_on(self) -> None:
+        """Restart all pending requests after a recovery."""
+        self._peers.is_silent = False
+        self._restart_queries()
+
+    def _restart_queries(self) -> None:
+        self.searches.restart()
+        self.replacing.restart_queries(self._peers.others)
+        withdrawals, self._withdrawals = self._withdrawals, {}
+        for one in withdrawals.values():
+            self._begin(one.session, one.request, one.publisher, one.instances, one.sequence, one.found)
+        self.handover.restart()
+
+    def _send_when_written(self, slot: int, content: AboutValid) -> None:
+        self._journal.when(self._written, partial(self._peers.send_all, [slot], content))
+
+    # Unpublishing -------------------------------------------------------------------------------------------------
+
+    @property
+    def full(self) -> bool:
+        """Whether new unpublish requests must wait because too many are pending."""
+        return len(self._withdrawals) + self.replacing.withdrawals >= WITHDRAWALS_IN_FLIGHT
+
+    def unpublish(self, session: int, request: int, publisher: str, instance: int | None, sequence: int) -> None:
+        """Withdraw a publication cluster-wide, then add the reply to `withdrawn`. An instance of None means any."""
+        instances = None if instance is None else [instance]
+        self._begin(session, request, publisher, instances, sequence, set())
+
+    def unpublish_key(
+        self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False, by: str = ""
+    ) -> None:
+        """Delete the retained publication under a key, such as an MQTT topic, if `permits` allows it.
+
+        The reply for the client, whose id is `by`, is then added to `withdrawn`.
+        """
+        answer: Done | Refused = Done(request)
+        report, removed = self.report if by else None, []
+
+        def check(holder: KeyHolder) -> bool:
+            nonlocal answer
+            answer = Done(request, has_deleted=is_mqtt and permits is not None)  # `deny` replaces this reply
+            removed.append(holder)
+            return permits is None or permits(holder)
+
+        def deny(_: int, reason: str) -> None:
+            nonlocal answer
+            answer = Refused(request, NotPermittedError.code, reason, None, None)
+
+        def done() -> None:
+            reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
+            if report is not None and not isinstance(answer, Refused):
+                if self._settings.forwarded and not is_mqtt:  # an empty MQTT message is its own notice
+                    reply = partial(report, WITHDRAWALS, withdrawal_notice(key, by), reply)
+                if removed and self.replacing.is_watched:
+                    last = max(removed, key=lambda one: one.version)
+                    *earlier, notice = _removal_notices(
+                        key, (last.publisher, last.instance, last.sequence), last.payload
+                    )
+                    for one in earlier:
+                        report(REMOVALS, one, None)
+                    reply = partial(report, REMOVALS, notice, reply)
+            reply()
+
+        self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
+
+    def _report_removal(self, origin: Key, kept: Kept) -> None:
+        """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
+        if self.report is not None and self._settings.forwarded and origin[0] != ACKNOWLEDGER:
+            for notice in _removal_notices(kept.key, origin, kept.payload):
+                self.report(REMOVALS, notice, None)
+
+    def _begin(
+        self,
+        session: int,
+        request: int,
+        publisher: str,
+        instances: list[int] | None,
+        sequence: int,
+        found: set[int],
+    ) -> None:
+        found = found | set(self.store.withdraw(publisher, instances, sequence, self._report_removal))
+        others = set(self._peers.others)
+        one = Withdrawal(session, request, publisher, instances, sequence, found, others)
+        if not others:
+            self._answered(one)
+            return
+        query = self._peers.new_number()
+        self._withdrawals[query] = one
+        self._peers.send_all(sorted(others), WithdrawValid(query, publisher, instances, sequence))
+
+    def _answered(self, one: Withdrawal) -> None:
+        """Continue an unpublish request after all peers have replied.
+
+        If the request named no publisher instance and some were found, repeat it for those. Otherwise finish it.
+        """
+        if one.instances is None and one.found:
+            self._begin(one.session, one.request, one.publisher, sorted(one.found), one.sequence, set())
+        else:
+            self._when_written(partial(self._withdrawn, one.session, Done(one.request)))
+
+    def _withdrawn(self, connection: int, answer: Done | Refused) -> None:
+        self.withdrawn.append((connection, answer))
+
+    # Messages from peers ------------------------------------------------------------------------------------------
+
+    def received(self, sender: int, content: AboutValid, *, leaving: bool) -> None:
+        """Handle a peer's request or reply. If `leaving` is set, refuse handovers."""
+        match content:
+            case FindValid() | FoundValid() | ValidSearches():
+                self.searches.received(sender, content)
+            case WithdrawValid(query, publisher, instances, sequence):
+                withdrawn = self.store.withdraw(publisher, instances, sequence, self._report_removal)
+                self._send_when_written(sender, WithdrawnValid(query, withdrawn))
+            case WithdrawnValid(query, instances):
+                withdrawal = self._withdrawals.get(query)
+                if withdrawal is not None:
+                    withdrawal.found.update(instances)
+                    withdrawal.waiting.discard(sender)
+                    if not withdrawal.waiting:
+                        del self._withdrawals[query]
+                        self._answered(withdrawal)
+            case TakeValid():
+                self._take(sender, content, leaving=leaving)
+            case TakenValid():
+                self.handover.taken(sender, content)
+            case FindKeys() | FoundKeys() | ReplaceValid() | ReplacedValid():
+                self.replacing.received(sender, content)
+
+    def _take(self, sender: int, question: TakeValid, *, leaving: bool) -> None:
+        """Store a departing peer's publications, and acknowledge them once their versions are checked and on disk."""
+        keys: dict[str, Key] = {}
+        for one in () if leaving else question.publications:
+            place, kept = inward(one, self.now_ms)
+            if not kept.key:
+                self.store.take(place, kept)
+            elif self.store.take_undecided(place, kept):
+                keys[kept.key] = place
+        claim = self.replacing.claim(keys, source=sender) if keys else self._peers.last_number
+        answer = TakenValid(question.query, not leaving)
+        self.replacing.when(claim, partial(self._send_when_written, sender, answer))
+
+    # Periodic work ------------------------------------------------------------------------------------------------
+
+    def tick(self, now_ms: int) -> None:
+        """Remove expired retained publications, and retry paused replacements and refused handovers."""
+        if not self.now_ms:
+            self.store.begin(now_ms)
+        self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms
+        self.counters["valid_expired"] += self.store.expire(now_ms)
+        self.in_flight.tick(now_ms)
+        if self._peers.is_silent:
+            return
+        self.replacing.tick(now_ms)
+        if self.handover.progress is not None:
+            self.handover.tick()
+
+
+def _removal_notices(key: str, origin: Key, payload: bytes) -> list[bytes]:
+    """Return a notice for each reading, since any reading of a split message may be the last that crossed a link."""
+    publisher, instance, last = origin
+    readings = publications_of(payload, string_bytes=1 << 32) if is_split(payload) else [payload]
+    numbered = enumerate(readings, last + 1 - len(readings))
+    return [removal_notice(key, (publisher, instance, sequence), one) for sequence, one in numbered]

@@ -1,0 +1,580 @@
+"""Stores the retained (valid) publications that were published through one connection point.
+
+A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
+matchers reject it. Searches (`search.py`) return pages in that order. Each request carries its start key, so the store
+keeps no cursor between pages.
+
+A withdrawal can overtake a copy of the publication that is being retransmitted or handed over. The store therefore
+keeps tombstones for recent withdrawals, and ignores the publications that they name.
+
+A publication is written to the journal when it is settled, and acknowledged once it is on disk. Until then its
+publisher retransmits it after a crash. Handovers and withdrawals are also persisted before they are acknowledged.
+
+A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
+undecided publication, because that publication may yet be dropped.
+
+A split message (`wire/split.py`) is stored as one publication, and is found by any of its readings.
+
+Expiry uses the Tick clock in memory and wall-clock time on disk. Changing the system clock during downtime shifts the
+expiry, but the remaining time never exceeds the original time to live.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import filterfalse, islice
+
+import msgspec
+from sortedcontainers import SortedDict, SortedList
+
+from cluster.config import ClientLimits, ValidSettings
+from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.connection_point.journal import (
+    OfValid,
+    Recovered,
+    RemoveValid,
+    RemoveWithdrawal,
+    SaveValid,
+    SaveWithdrawal,
+    Write,
+)
+from cluster.connection_point.notes import OlderValues, is_note, remove_note, save_note, stored_notes
+from cluster.connection_point.retained.capacity import RESERVE, Usage
+from cluster.connection_point.retained.index import Key as Key
+from cluster.connection_point.retained.index import ValidIndex
+from cluster.messages import KeyHolder, ValidPublication
+from cluster.users.names import sharer_of
+from cluster.wire.reserved import NGSI_USER
+from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
+
+WITHDRAWALS_REMEMBERED = 10_000
+EXPIRED_AT_ONCE = 2_000
+"""Maximum expired publications removed per call (about 10 ms). Searches skip those not yet removed."""
+KEPT_BYTES = 400
+"""The approximate memory overhead of one stored publication."""
+
+attributes_of = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
+
+
+@dataclass(slots=True)
+class Kept:
+    """A retained publication in the store."""
+
+    time_us: int
+    until_us: int | None
+    """The wall-clock expiry time; None if the publication is retained until withdrawn."""
+    expires_ms: int | None
+    """The expiry time on the connection point's monotonic clock."""
+    settled: bool
+    """Whether the publication has been matched and none of its notifications is still in flight."""
+    payload: bytes
+    saved: bool = False
+    """Whether the publication has been submitted to the journal."""
+    key: str = ""
+    """The key under which a newer publication replaces this one, such as an MQTT topic; "" for none."""
+    version: int = 0
+    decided: bool = True
+    """False while the connection points are still agreeing on the version of a publication that has a key."""
+    is_final: bool = False
+    """Whether the publisher can no longer retransmit this publication. The flag is not stored on disk."""
+    older: Sequence[int] = ()
+    """Until it is settled, the sequences of the publisher's values for the key that may still arrive live."""
+
+    def before(self, sequence: int) -> list[int]:
+        return [one for one in self.older if one < sequence]
+
+    @property
+    def size(self) -> int:
+        """The bytes that the publication counts against the store's limit."""
+        return len(self.payload) + len(self.key) + KEPT_BYTES
+
+
+_RESULT_KINDS = {PUBLISHER_PREFIX: "conditions", PUBLISHER_PREFIX + SHARED_PREFIX: "shared rules"}
+
+
+class ValidPublications:
+    """A sorted store of retained publications, persisted through `write`. Adding and removing take O(log n)."""
+
+    def __init__(self, settings: ValidSettings, write: Callable[[OfValid], None]) -> None:
+        self._settings = settings
+        self._write = write
+        self._valid: SortedDict[Key, Kept] = SortedDict()
+        self._expiring: SortedList[tuple[int, Key]] = SortedList()
+        self._withdrawn: OrderedDict[Key, None] = OrderedDict()
+        self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
+        self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
+        self._usage = Usage()
+        self._decided_usage = Usage()
+        self.index = ValidIndex()
+        self.unnoted: dict[Key, Kept] = {}
+        """The saved publications whose `older` values `gather` has yet to save."""
+        self.refused = 0
+        """How many publications `valid.publications` or `valid.bytes` has refused. A role's refusals do not count."""
+        self.decisions = 0
+        """A counter that grows whenever a publication stops waiting for its version.
+
+        Searches that are blocked by such a publication retry when it grows.
+        """
+        self.followed: set[Key] = set()
+        """The ids of pending publications that were dropped because their publisher sent a newer one for the same key.
+
+        They were still waiting for a version. `Replacing` clears the entries.
+        """
+
+    def __len__(self) -> int:
+        return len(self._valid)
+
+    def __contains__(self, key: Key) -> bool:
+        return key in self._valid
+
+    @property
+    def bytes(self) -> int:
+        return self._usage.bytes
+
+    @property
+    def is_full(self) -> bool:
+        return max(self._decided_usage.fills(self._settings).values()) >= 1
+
+    def fills(self) -> Iterator[tuple[str, float, str]]:
+        """Yield each setting, its used fraction, and who uses it if that is about a part of the limit."""
+        usage = self._decided_usage
+        yield from ((*one, "") for one in usage.fills(self._settings).items())
+        for sharer, kind in _RESULT_KINDS.items():
+            for one in usage.result_fills(self._settings, sharer).items():
+                yield *one, f"the results of {kind} (which may take a quarter)"
+
+    def count_of(self, user: str) -> int:
+        return self._usage.by_user[user]
+
+    def result_quotas(self) -> Iterator[tuple[str, int, int]]:
+        """Yield `SETTING:SUBJECT`, the use and the size of the quarters that the results of rules may take."""
+        for sharer, kind in _RESULT_KINDS.items():
+            yield f"valid.publications:{kind}", self.count_of(sharer), self._settings.publications // 4
+            yield f"valid.bytes:{kind}", self._usage.bytes_by_user[sharer], self._settings.bytes // 4
+
+    def add(self, key: Key, valid: Kept, user_most: int | None = None, login: str = "") -> str | None:
+        """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
+
+        A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
+
+        Args:
+            user_most: The maximum number of valid publications for the publisher's user.
+            login: The publisher's user, or "" if it has none and thus no share of its own.
+        """
+        if key in self._valid or key in self._withdrawn:
+            return None
+        settings, usage, user = self._settings, self._usage, _sharer(key, valid)
+        # `kind` is set if the publisher is the cluster itself, which retains the results of its rules.
+        kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
+        sharer = user if login or kind else ""
+        # A client's key may be in use at another connection point, which is not known yet. Such a publication is
+        # admitted into the reserve, and `shortage` checks it again when the peers have replied.
+        holder = self._holders.get(valid.key)
+        times = RESERVE if holder is not None or (valid.key and not kind) else 1
+        # Each limit applies only if the publication can raise what it counts. Replacing one's own publication leaves
+        # the user's count unchanged, replacing any leaves the total count unchanged, and only a larger one adds bytes.
+        is_own = holder is not None and sharer_of(holder[0]) == user
+        if not is_own and (by_role := usage.user_shortage(user, user_most, times)):
+            return by_role
+        reason: str | None = None
+        if holder is None:
+            for setting, fill in usage.result_fills(settings, user).items() if kind else ():
+                if fill >= 1:
+                    reason = reason or f"the results of {kind} take a quarter of {setting}"
+            reason = reason or usage.count_shortage(settings, sharer, times)
+        if holder is None or valid.size > self._valid[holder].size:
+            reason = reason or usage.byte_shortage(settings, sharer, valid.size, times)
+        if reason is None:
+            self._put(key, valid)
+        else:
+            self.refused += 1
+        return reason
+
+    def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None, login: str) -> str | None:
+        """Check a pending publication against the storage limits. Return the reason to refuse it, or None.
+
+        Args:
+            replaced: The publications that are retained under its key, at any connection point.
+        """
+        settings, usage, user = self._settings, self._decided_usage, _sharer(key, self._valid[key])
+        is_own = any(sharer_of(one.publisher) == user for one in replaced)
+        reason = None if is_own else usage.user_shortage(user, user_most)
+        if replaced or reason is not None:
+            return reason
+        size, sharer = self._valid[key].size, user if login or key[0].startswith(PUBLISHER_PREFIX) else ""
+        reason = usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
+        if reason is not None:
+            self.refused += 1
+        return reason
+
+    def take(self, key: Key, valid: Kept) -> None:
+        """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
+        held = self._valid.get(key)
+        if held is not None:
+            held.settled = held.settled or valid.settled
+            self._save(key, held)
+        elif key not in self._withdrawn:
+            self._put(key, valid)
+            self._save(key, valid)
+
+    def take_undecided(self, key: Key, valid: Kept) -> bool:
+        """Store a publication handed over by a departing peer, and return whether it is new here.
+
+        This is for publications with a key. A new one stays undecided until its version has been checked.
+        """
+        if key in self._valid or key in self._withdrawn:
+            return False
+        valid.decided = False
+        self._put(key, valid)
+        return True
+
+    def _save(self, key: Key, valid: Kept) -> None:
+        if not valid.saved and valid.decided:
+            valid.saved = True
+            if valid.older:
+                self.unnoted[key] = valid
+            self._write(
+                SaveValid(*key, valid.time_us, valid.until_us, valid.settled, valid.payload, valid.key, valid.version)
+            )
+
+    def gather(self) -> tuple[list[Write], None]:
+        """Return the notes for a batch of the journal. Most values of a busy key are replaced before they need one."""
+        unnoted, self.unnoted = self.unnoted, {}
+        return [save_note(key, OlderValues(valid.before(key[2]))) for key, valid in unnoted.items()], None
+
+    def on_disk(self, receipt: None) -> None:
+        """Do nothing, because a note is in the same batch as its publication."""
+
+    def _remove_note(self, key: Key) -> None:
+        self.unnoted.pop(key, None)
+        self._write(remove_note(key))
+
+    def restore(self, recovered: Recovered, now_us: int, now_ms: int) -> None:
+        """Load the persisted publications and tombstones. `now_us` is wall-clock time, and `now_ms` is Tick time."""
+        for publisher, instance, sequence in recovered.withdrawals:
+            self._withdrawn[publisher, instance, sequence] = None
+        for row in filterfalse(is_note, recovered.valid):
+            publisher, instance, sequence, time_us, until_us, settled, payload, name, version = row
+            key = (publisher, instance, sequence)
+            expires_ms = None
+            if until_us is not None:
+                left_us = min(until_us - now_us, until_us - time_us)
+                if left_us <= 0:
+                    self._write(RemoveValid(*key))
+                    continue
+                expires_ms = now_ms + -(-left_us // 1000)
+            self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
+        for key, note in stored_notes(recovered, OlderValues).items():
+            if key in self._valid:
+                self._valid[key].older = note.sequences
+            else:
+                self._remove_note(key)
+
+    def begin(self, now_ms: int) -> None:
+        """Shift all expiry times by `now_ms` at the first timer tick.
+
+        Until that tick, they were counted from 0.
+        """
+        self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
+        for expires_ms, key in self._expiring:
+            self._valid[key].expires_ms = expires_ms
+
+    def _put(self, key: Key, valid: Kept) -> None:
+        self._valid[key] = valid
+        self.index.add(key, attributes_of(valid.payload))
+        self._count(key, valid, 1)
+        if valid.expires_ms is not None:
+            self._expiring.add((valid.expires_ms, key))
+        if not valid.decided:
+            self._undecided.setdefault(valid.key, {})[key] = None
+        elif valid.key:
+            self._holders[valid.key] = key
+
+    def _count(self, key: Key, valid: Kept, step: int) -> None:
+        user, size = _sharer(key, valid), valid.size
+        self._usage.change(user, size, step)
+        if valid.decided:
+            self._decided_usage.change(user, size, step)
+
+    def remove(self, key: Key) -> bool:
+        """Remove a publication from memory and disk; return whether it existed."""
+        valid = self._valid.pop(key, None)
+        if valid is None:
+            return False
+        self.index.remove(key, attributes_of(valid.payload))
+        self._count(key, valid, -1)
+        if valid.expires_ms is not None:
+            self._expiring.remove((valid.expires_ms, key))
+        if not valid.decided:
+            self._decided(key, valid)
+        elif valid.key and self._holders.get(valid.key) == key:
+            del self._holders[valid.key]
+        self._unsave(key, valid)
+        return True
+
+    # Replacing keys ---------------------------------------------------------------------------------------------------
+
+    def _decided(self, key: Key, valid: Kept) -> None:
+        undecided = self._undecided[valid.key]
+        del undecided[key]
+        if not undecided:
+            del self._undecided[valid.key]
+        self.decisions += 1
+
+    def decide(self, key: Key, version: int) -> None:
+        """Assign a version to a publication, persist it, and remove the local publication that it replaces."""
+        valid = self._valid[key]
+        if not valid.decided:
+            self._decided(key, valid)
+            valid.decided = True
+            self._decided_usage.change(_sharer(key, valid), valid.size, 1)
+        self.forget(valid.key, version, key)
+        valid.version, valid.saved = version, False
+        self._holders[valid.key] = key
+        self._save(key, valid)
+
+    def forget(self, name: str, version: int, by: Key) -> None:
+        """Remove a key's retained publications that a newer publication supersedes.
+
+        `name` is the key. `by` and `version` are the id and the version of the newer publication.
+        """
+        holder = self._holders.get(name)
+        if holder is not None and holder != by and self._valid[holder].version < version:
+            self.remove(holder)
+        for key in list(self._undecided.get(name, ())):
+            if key[:2] == by[:2] and key[2] < by[2]:
+                self.remove(key)
+                self.followed.add(key)
+            elif 0 < self._valid[key].version < version:  # it is being handed over
+                self.remove(key)
+
+    def is_followed(self, name: str, key: Key) -> bool:
+        """Return whether the store has a later publication from the same publisher under the replacing key `name`."""
+        others = (self._holders.get(name), *self._undecided.get(name, ()))
+        return any(other is not None and other[:2] == key[:2] and other[2] > key[2] for other in others)
+
+    def is_undecided(self, key: Key) -> bool:
+        valid = self._valid.get(key)
+        return valid is not None and not valid.decided
+
+    def version(self, key: Key) -> int:
+        """Return a publication's version, or 0 if it has none or is not stored."""
+        valid = self._valid.get(key)
+        return 0 if valid is None else valid.version
+
+    def holder(self, name: str) -> KeyHolder | None:
+        """Return the current retained publication under the key `name`, ignoring any that await a version."""
+        key = self._holders.get(name)
+        if key is None:
+            return None
+        valid = self._valid[key]
+        return KeyHolder(valid.version, *key, valid.payload)
+
+    def holders(self) -> list[tuple[str, Key, int]]:
+        """Return (key, publication id, version) for the current retained publication under every key."""
+        return [(name, key, self._valid[key].version) for name, key in self._holders.items()]
+
+    def handed_over(self, key: Key) -> None:
+        """Delete a publication from disk once another connection point has persisted it. It stays in memory."""
+        valid = self._valid.get(key)
+        if valid is not None:
+            self._unsave(key, valid)
+
+    def _unsave(self, key: Key, valid: Kept) -> None:
+        if valid.saved:
+            valid.saved = False
+            self._write(RemoveValid(*key))
+            if valid.older:
+                self._remove_note(key)
+
+    def withdraw(
+        self,
+        publisher: str,
+        instances: list[int] | None,
+        sequence: int,
+        on_removed: Callable[[Key, Kept], None] | None = None,
+    ) -> list[int]:
+        """Remove a publisher's publications with this sequence and add tombstones; return the affected instances.
+
+        Args:
+            instances: The publisher's instances; None for all that have a stored publication with this sequence.
+        """
+        if instances is None:
+            known = self._instances(publisher)
+            instances = [instance for instance in known if (publisher, instance, sequence) in self._valid]
+        for instance in instances:
+            key = (publisher, instance, sequence)
+            if on_removed is not None and key in self._valid:
+                on_removed(key, self._valid[key])
+            self.remove(key)
+            self._withdrawn[key] = None
+            self._withdrawn.move_to_end(key)
+            self._write(SaveWithdrawal(*key))
+            if len(self._withdrawn) > WITHDRAWALS_REMEMBERED:
+                oldest, _ = self._withdrawn.popitem(last=False)
+                self._write(RemoveWithdrawal(*oldest))
+        return instances
+
+    def _instances(self, publisher: str) -> list[int]:
+        """Return the ids of a publisher's program runs (instances) that have publications in the store."""
+        known: list[int] = []
+        after: Key = (publisher, -1, 0)
+        while True:
+            following: Key | None = next(self._valid.irange(after), None)
+            if following is None or following[0] != publisher:
+                return known
+            known.append(following[1])
+            after = (publisher, following[1] + 1, -1)
+
+    def origins(self, prefix: str) -> list[tuple[str, int]]:
+        """Return (publisher, instance) for all publishers whose name starts with the prefix."""
+        found: list[tuple[str, int]] = []
+        following: Key | None = next(self._valid.irange((prefix, -1, 0)), None)
+        while following is not None and following[0].startswith(prefix):
+            found.append(following[:2])
+            following = next(self._valid.irange((following[0], following[1] + 1, -1)), None)
+        return found
+
+    def of_instance(self, publisher: str, instance: int) -> list[Kept]:
+        """Return the publications of one publisher instance, oldest first."""
+        return [self._valid[key] for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))]
+
+    def remove_all(self, publisher: str, instance: int) -> None:
+        """Remove all publications of one publisher instance."""
+        for key in list(self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))):
+            self.remove(key)
+
+    def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
+        """Mark a range of sequences as fully delivered and persist them; return whether any of them is stored."""
+        kept = False
+        for key in self._valid.irange((publisher, instance, first), (publisher, instance, last)):
+            kept = True
+            valid = self._valid[key]
+            if valid.older:
+                valid.older = ()
+                self._remove_note(key)
+            if valid.key and not valid.settled:
+                valid.saved = False  # the record written when it was decided must be updated
+            valid.settled = True
+            self._save(key, valid)
+        return kept
+
+    def finish(self, publisher: str, instance: int) -> None:
+        """Mark the publications of a finished publisher instance, none of which can still be in flight."""
+        for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1)):
+            valid = self._valid[key]
+            # It is unsettled if the acknowledgement arrived after the publisher had disconnected.
+            if valid.saved and not valid.settled:  # one that was handed over must not return to the disk
+                self.settle(publisher, instance, key[2], key[2])
+            valid.settled = valid.is_final = True
+
+    def expire(self, now_ms: int) -> int:
+        """Remove up to EXPIRED_AT_ONCE expired publications; return how many were removed."""
+        count = 0
+        while self._expiring and self._expiring[0][0] <= now_ms and count < EXPIRED_AT_ONCE:
+            self.remove(self._expiring[0][1])
+            count += 1
+        return count
+
+    def keys_after(self, after: Key | None) -> Iterator[Key]:
+        """Return the ids of the stored publications after `after`, in order. Do not modify the store meanwhile."""
+        keys: Iterator[Key] = self._valid.irange(after, inclusive=(False, False))
+        return keys
+
+    def entries(self, keys: Iterable[Key] | None, now_ms: int) -> Iterator[tuple[Key, Kept]]:
+        """Yield the unexpired publications with these ids, or all in order if `keys` is None."""
+        for key in self._valid if keys is None else keys:
+            valid = self._valid.get(key)
+            if valid is not None and (valid.expires_ms is None or valid.expires_ms > now_ms):
+                yield key, valid
+
+    def build_index(self, most: int) -> None:
+        """Add up to `most` more publications to the attribute index that is being built, if there is one."""
+        building = self.index.building
+        if building is None:
+            return
+        keys = list(islice(self.keys_after(building.built_upto), most))
+        for key in keys:
+            building.add(key, attributes_of(self._valid[key].payload))
+            building.built_upto = key
+        if len(keys) < most:
+            building.is_complete, self.index.building = True, None
+
+    def check(self) -> None:
+        """Assert the store's invariants. This is slow and meant for tests."""
+        assert self.bytes == sum(valid.size for valid in self._valid.values())
+        expiring = [(valid.expires_ms, key) for key, valid in self._valid.items() if valid.expires_ms is not None]
+        assert sorted(expiring) == list(self._expiring)
+        self.index.check({key: attributes_of(valid.payload) for key, valid in self._valid.items()})
+        assert len(self._withdrawn) <= WITHDRAWALS_REMEMBERED
+        assert self._usage.by_user == Counter(_sharer(*one) for one in self._valid.items())
+        assert self._decided_usage.bytes == sum(valid.size for valid in self._valid.values() if valid.decided)
+        assert not any(key in self._withdrawn for key in self._valid)
+        named = {key: valid for key, valid in self._valid.items() if valid.key}
+        assert self._holders == {valid.key: key for key, valid in named.items() if valid.decided}
+        assert {key for keys in self._undecided.values() for key in keys} == {
+            key for key, valid in named.items() if not valid.decided
+        }
+
+
+def _sharer(key: Key, valid: Kept) -> str:
+    """Return whose share a publication takes. The NGSI server names the user for whom it has stored one."""
+    if key[0] == SERVER_CLIENT_ID:
+        return f"{SERVER_CLIENT_ID}/{attributes_of(valid.payload).get(NGSI_USER, '')}"
+    return sharer_of(key[0])
+
+
+def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
+    """Convert a stored publication to the form sent between connection points."""
+    left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
+    times = valid.time_us, valid.until_us, left_ms
+    return ValidPublication(
+        *key,
+        *times,
+        valid.settled,
+        valid.payload,
+        valid.key,
+        valid.version,
+        valid.is_final,
+        valid.before(key[2]) if valid.older else [],
+    )
+
+
+def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
+    """Convert a publication received from another connection point to its stored form."""
+    one = publication
+    expires_ms = None if one.left_ms is None else now_ms + one.left_ms
+    kept = Kept(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
+    kept.is_final, kept.older = one.is_final, one.older or ()
+    return (one.publisher, one.instance, one.sequence), kept
+
+
+def well_formed(payload: bytes, limits: ClientLimits) -> bool:
+    """Return whether the matchers will accept the payload. This mirrors the validation in `index/batch.py`."""
+    try:
+        attributes = attributes_of(payload)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError):
+        return False
+    return _named(payload) <= limits.attributes and _sound(attributes, limits)
+
+
+def _named(payload: bytes) -> int:
+    """Return the entry count in a MessagePack map's header, which includes duplicate names."""
+    first = payload[0]
+    if first & 0xF0 == 0x80:
+        return first & 0x0F
+    return int.from_bytes(payload[1 : 3 if first == 0xDE else 5], "big")
+
+
+def _sound(attributes: Mapping[str, bool | int | float | str | None], limits: ClientLimits) -> bool:
+    for name, value in attributes.items():
+        if not 1 <= len(name.encode()) <= limits.name_bytes:
+            return False
+        if type(value) is float and not math.isfinite(value):
+            return False
+        if type(value) is str and len(value) * 4 > limits.string_bytes and len(value.encode()) > limits.string_bytes:
+            return False
+    return True

@@ -1,0 +1,135 @@
+"""Restores the rule state of subscriptions from disk, or from the connection point that a session is migrating from.
+
+During a migration, both connection points receive the matches. The source runs the rules, while the destination buffers
+the matches in each subscription's backlog. When the state arrives, the destination skips the readings that the source
+has processed, and processes the rest.
+
+If the state is missing or unreadable, the rule starts empty and the client receives a `restarted` result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from cluster.connection_point.journal import Recovered
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.conditions.divisions import Divisions
+from cluster.connection_point.rules.rule_subscription import FoldedSubscription, MovedFold
+from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.session_rules import Sequences
+from cluster.connection_point.state.table import ClientTable
+from cluster.errors import FilterError
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.rules.subscription import read_subscription
+
+_moved = msgspec.msgpack.Decoder(dict[int, MovedFold]).decode
+
+
+def moved_folds(session: Session) -> bytes:
+    """Serialise the state of all of a session's rules for `FoldResumption.take_over`. Return b"" if it has none."""
+    states = {number: folded.moved() for number, folded in session.folds.items() if not folded.awaits_state}
+    return msgspec.msgpack.encode(states) if states else b""
+
+
+class FoldResumption:
+    """Restores the rules of sessions that were started in another process."""
+
+    def __init__(self, table: ClientTable, folds: Folds, divisions: Divisions) -> None:
+        self._divisions = divisions
+        self._table = table
+        self._folds = folds
+
+    def restore(self, recovered: Recovered) -> None:
+        self._folds.away_since_us = recovered.listening_us
+        cuts = self._divisions.restore(recovered)
+        for saved in recovered.sessions:
+            session = self._table.sessions[saved.session]
+            # Releases without durable rules do not store `receives` and did not update rule state, so it is stale.
+            are_current = session.as_durable.receives is not None
+            for folded in self.open_held(session):
+                if folded.query is None:
+                    continue
+                try:
+                    self._folds.store.read(folded, saved.folds.get(folded.number, []) if are_current else [])
+                except (ValueError, msgspec.DecodeError):
+                    self._folds.restart(folded)
+                else:
+                    self._folds.schedule(folded)
+        with_rules = [one.as_durable for one in self._table.sessions.values() if one.folds]
+        if not with_rules:  # a slot that returns empty must not apply its absence to the rules that then move here
+            self._folds.away_since_us = 0
+        self._folds.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
+        self._divisions.resume(cuts, recovered.listening_us)
+
+    def open_held(self, session: Session) -> list[FoldedSubscription[Session]]:
+        """Create empty rule state for each subscription of a durable session that is recovered or migrating here."""
+        durable = session.as_durable
+        for number, held in durable.subscriptions.items():
+            try:
+                filter, query = read_subscription(held.filter, WIDEST_LIMITS)
+            except FilterError as error:
+                folded = self._folds.begin(session, number, held.filter, None)
+                reason = f"this release cannot read the subscription: {error}"
+                folded.end({"code": "fold", "reason": reason, "limit": None})
+            else:
+                self._folds.start_lifetime(session, number, held.filter)
+                if query is not None and not query.shared:
+                    self._folds.begin(session, number, filter, query).awaits_state = durable.arriving is not None
+        return list(session.folds.values())
+
+    def take_over(self, session: Session, encoded: bytes, marks: Sequences) -> None:
+        """Resume a migrated session's rules with the state from its previous connection point.
+
+        Args:
+            encoded: The output of `moved_folds`.
+            marks: For each publisher, the highest sequence number that the state includes.
+        """
+        states = _moved(encoded) if encoded else {}
+        for folded in [one for one in session.folds.values() if one.awaits_state]:
+            self.resume(folded, states.get(folded.number), marks)
+        self._folds.check_permission(session)
+
+    def resume(
+        self,
+        folded: FoldedSubscription[Session],
+        state: MovedFold | None,
+        marks: Sequences,
+        restarted: Callable[[FoldedSubscription[Session]], None] = lambda _: None,
+    ) -> None:
+        """Load a subscription's rule state, then process the buffered readings that the state does not include.
+
+        Args:
+            restarted: Called before those readings are processed, if the rule had to restart with empty state.
+        """
+        session, backlog = folded.session, folded.backlog
+        came = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
+        is_whole = all(sequence <= marks.get(origin, 0) for origin, sequence in backlog.dropped.items())
+        folded.awaits_state = False
+        self._folds.store.erase(folded)
+        if folded.query is not None and (state is None or not _load(folded, state) or not is_whole):
+            folded = self._folds.restart(folded)
+            restarted(folded)
+        self._folds.budgets.adjust(has_arrived=state is not None)
+        self._folds.store.changed(folded)
+        self._folds.schedule(folded)
+        initial, guard = session.subscriptions.initials.get(folded.number), session.guard
+        if initial is not None:
+            came = [one for one in came if initial.admits((one.publisher, one.instance), one.sequence)]
+        self._folds.take_all(folded, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)])
+
+
+def _load(folded: FoldedSubscription[Session], state: MovedFold) -> bool:
+    """Load migrated state into a subscription. Return False if it is corrupt or belongs to a different rule."""
+    folded.resume(state.status)
+    for arrival in state.backlog:
+        folded.backlog.add(arrival)
+    for arrival in state.retained:
+        folded.retained.add(arrival)
+    try:
+        if folded.fold is not None:
+            folded.fold.restore(state.fold)
+    except (ValueError, msgspec.DecodeError):
+        return False
+    return True

@@ -1,0 +1,124 @@
+"""Persists the rule state of durable sessions in the slot's database, and reads it back.
+
+A rule's state changes go into the same atomic journal batch as the results it queued and the publishers' watermarks.
+Delivery is acknowledged to the exit point only after that batch is on disk. So after a crash, a reading is either
+included in the state and dropped as a duplicate, or not included and retransmitted.
+
+Besides the rule's own records (`cluster/rules/records.py`), a subscription has a status record, and one record per reading in
+its backlog and per retained publication that the rule has yet to process.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import msgspec
+
+from cluster.connection_point.journal import Journal, RemoveFold, SaveFold, SaveListening, Write
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.rule_subscription import Backlog, FoldedSubscription, FoldStatus
+from cluster.messages.ids import SESSION_MASK
+from cluster.rules.records import FoldRecord, FoldRecorder
+from cluster.rules.rows import Arrival
+
+STATUS, BACKLOG, RETAINED = b"s", b"b", b"v"
+LISTENING_US = 5_000_000
+"""How often the connection point records on disk that it is alive, while durable sessions have rules.
+
+After a crash the outage is counted from the last heartbeat, so an alarm can be delayed by up to this long.
+"""
+
+_encode = msgspec.msgpack.Encoder().encode
+_status = msgspec.msgpack.Decoder(FoldStatus).decode
+_arrival = msgspec.msgpack.Decoder(Arrival).decode
+
+
+class FoldStore:
+    """Tracks which durable rules have changed, and supplies their writes to the journal. `count` is the number of
+    durable rules.
+    """
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._changed: dict[FoldedSubscription[Session], None] = {}
+        self.count = 0
+        self._listening_us = self._saved_us = 0
+
+    def changed(self, folded: FoldedSubscription[Session]) -> None:
+        """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
+        if folded.session.durable is not None and folded not in self._changed:
+            self._changed[folded] = None
+            self._journal.changed(self)
+
+    def erase(self, folded: FoldedSubscription[Session]) -> None:
+        """Delete a subscription's stored rule state. Its next change writes the whole state again."""
+        if folded.session.durable is not None:
+            self._changed.pop(folded, None)
+            folded.recorder, folded.saved_status = None, b""
+            folded.backlog.saved = folded.retained.saved = range(0)
+            self._journal.write(RemoveFold(folded.session.durable.number, folded.number))
+            if (replay := folded.session.subscriptions.replays.get(folded.number)) is not None:
+                replay.save_again()  # its position is among the deleted records
+
+    def listens(self, now_us: int) -> None:
+        """Record a heartbeat: this connection point could receive readings at `now_us`."""
+        self._listening_us = now_us
+        if self.count and now_us - self._saved_us >= LISTENING_US:
+            self._journal.changed(self)
+
+    def read(self, folded: FoldedSubscription[Session], records: list[FoldRecord]) -> None:
+        """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
+        own: list[FoldRecord] = []
+        backlogs = _backlogs(folded)
+        for key, part, data in records:
+            if key == STATUS:
+                folded.resume(_status(data))
+            elif (backlog := backlogs.get(key[:1])) is not None:
+                backlog.first = int.from_bytes(key[1:]) - len(backlog.readings)
+                backlog.add(_arrival(data))
+            else:
+                own.append((key, part, data))
+        for one in backlogs.values():
+            one.saved = range(one.first, one.first + len(one.readings))
+        if folded.fold is not None:
+            folded.recorder = FoldRecorder(folded.fold)
+            folded.recorder.read(own)
+
+    def gather(self) -> tuple[list[Write], None]:
+        changed, self._changed = self._changed, {}
+        writes: list[Write] = [write for write in map(_changes, changed) if write.removed or write.records]
+        if self._listening_us != self._saved_us:
+            self._saved_us = self._listening_us
+            writes.append(SaveListening(self._saved_us))
+        return writes, None
+
+    def on_disk(self, receipt: None) -> None:
+        """Do nothing when the journal reports that a write is on disk.
+
+        The session's queue, not this store, holds rule results back until then.
+        """
+
+
+def _changes(folded: FoldedSubscription[Session]) -> SaveFold:
+    """Return the write that saves a subscription's changes since it was last persisted."""
+    if folded.recorder is None and folded.fold is not None:
+        folded.recorder = FoldRecorder(folded.fold)
+    removed, records = ([], []) if folded.recorder is None else folded.recorder.take()
+    status = _encode(folded.status())
+    if status != folded.saved_status:
+        folded.saved_status = status
+        records.append((STATUS, 0, status))
+    for kind, backlog in _backlogs(folded).items():
+        saved = backlog.saved
+        if saved or backlog.readings:
+            places = backlog.saved = range(backlog.first, backlog.first + len(backlog.readings))
+            removed += [kind + place.to_bytes(8) for place in range(saved.start, min(saved.stop, places.start))]
+            newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)
+            new = islice(newest_first, places.stop - saved.stop)
+            records += [(kind + place.to_bytes(8), 0, _encode(arrival)) for place, arrival in new]
+    return SaveFold(folded.session.key & SESSION_MASK, folded.number, removed, records)
+
+
+def _backlogs(folded: FoldedSubscription[Session]) -> dict[bytes, Backlog]:
+    """Return a subscription's buffers by the first byte of their record keys."""
+    return {BACKLOG: folded.backlog, RETAINED: folded.retained}

@@ -1,0 +1,649 @@
+"""Runs the rules of all subscriptions: matches go into a rule (`cluster/rules/`), and only its results are queued.
+
+Rules run after deduplication, so a reading that is retransmitted in a recovery is not counted twice. Results are queued
+like other notifications, with flow control and a queue policy; a full queue applies backpressure to the publisher of
+the triggering reading.
+
+All rules share a clock that lags wall-clock time by `folding.grace_ms`, so that in-flight readings still count. The
+clock stops during a recovery, and for one grace period after it. Timers do not fire while a client's queue is full;
+those results are delivered later with their original times. When the wall clock is set, every rule is compensated.
+
+The rule state of a durable session is persisted (`rule_store.py`), and survives crashes and migrations
+(`rule_resumption.py`). For other sessions it migrates with the client (`migration/rule_moves.py`), but is lost with the
+connection: a client that resubscribes first receives a "restarted" result. Rules also restart when the user's
+permission changes, because their state may hold readings that the user may no longer receive.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from heapq import heapify, heappop, heappush
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from cluster.conditions.asking import accepted_tree
+from cluster.conditions.parts import buckets_in
+from cluster.config import Config
+from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.delivery.queue.chunk import Chunk, joined
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.past.replay import Replay
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.forwarders import Forwarders
+from cluster.connection_point.rules.lifetimes import Lifetime, Lifetimes
+from cluster.connection_point.rules.result_chunks import result_chunk
+from cluster.connection_point.rules.rule_budgets import FoldBudgets
+from cluster.connection_point.rules.rule_store import FoldStore
+from cluster.connection_point.rules.rule_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.rules.skip_notices import SkipNotices
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.errors import RefusedError
+from cluster.language.evaluate import evaluate
+from cluster.messages import ValidPublication
+from cluster.messages.ids import SESSION_MASK
+from cluster.messages.relay import FoundProgress
+from cluster.payloads.reader import PayloadReader
+from cluster.rules.clocks import StepDetector
+from cluster.rules.parsed import Query
+from cluster.rules.rows import Arrival, RuleResult
+from cluster.rules.running import Fold
+from cluster.rules.skips import REASONS
+from cluster.rules.table import SUMMARY_FILL
+from cluster.uplink.privacy.never import Never
+from cluster.wire import columns
+from cluster.wire.columns import UINT32, UINT64
+from cluster.wire.frames import Done, EmitState, Refused
+from cluster.wire.results import EXPIRED, PUBLISHER_PREFIX, publisher_of
+
+NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
+CLOCKS_US = 1_000_000
+"""The tolerated clock skew between connection points. Timestamps further in the future are clamped."""
+HEAP_SLACK = 64
+"""The heap of rule timers is compacted when it has more than four entries per rule, plus this many."""
+TIMERS_PER_TICK = 10_000
+"""Maximum timers that one rule fires at once. Those of a whole fleet would take longer than `timing.role_lost_ms`."""
+REMEMBERED = 50_000
+"""The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
+ROW_US = 5
+"""Estimated CPU time to resend a rule's current state for one key, in microseconds."""
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any])
+
+
+def is_migrating(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule's state is on its way to or from another connection point."""
+    return folded.awaits_state or folded.is_dividing or folded.session.is_frozen or folded.session.rules.are_stopped
+
+
+def _may_emit(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule has processed all readings that have arrived, and its client's queue has space."""
+    session = folded.session
+    return not (folded.awaits_valid or folded.awaits_state or session.is_frozen) and session.is_within_limit
+
+
+def _replay_of(folded: FoldedSubscription[Session]) -> Replay | None:
+    return folded.session.subscriptions.replays.get(folded.number)
+
+
+def _is_in_past(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule runs on stored publications for the first time, so that the wall clock is irrelevant."""
+    return (replay := _replay_of(folded)) is not None and not replay.cursor.is_caught_up
+
+
+def _is_behind(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule's clock follows the publications that its subscription has yet to deliver."""
+    return (replay := _replay_of(folded)) is not None and replay.is_behind
+
+
+class Folds:
+    """Runs the rules of all subscriptions of one connection point."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        config: Config,
+        journal: Journal,
+        channel: PeerChannel,
+        payloads: PayloadReader,
+    ) -> None:
+        self.store = FoldStore(journal)
+        self.lifetimes = Lifetimes()
+        self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
+        self.forwarders = Forwarders(clock, membership, table, out, channel, self._confirm)
+        self.away_since_us = 0
+        """When this connection point went down before its restart, in microseconds since 1970.
+
+        It is 0 once readings can arrive again.
+        """
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        settings = config.folding
+        self.grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
+        self.reconnect_us = 1_000_000 * settings.reconnect_grace_s
+        self.budgets = FoldBudgets(settings)
+        self._limits = self.budgets.limits
+        self.retained_fills: Callable[[], Iterable[tuple[str, float, str]]] = tuple
+        """Returns the use of the limits on retained publications, whose store is created after this object."""
+        self._private = {PUBLISHER_PREFIX + name: Never(text, payloads) for name, text in settings.private.items()}
+        """The readings that the conditions whose results leave the site must skip, by client id."""
+        self.clock_us = 0
+        """The clock that all rules share."""
+        self._steps = StepDetector()
+        self._stopped_until_us = 0
+        """Rule timers are paused until this wall-clock time."""
+        self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
+        """The timer heap: (due time, tie-breaker, subscription)."""
+        self._taken: Taken = deque(maxlen=REMEMBERED)
+        self.active: dict[FoldedSubscription[Session], None] | None = None
+        """The rules that have run since their limits were last checked; None until the first check."""
+        self._pushed = 0
+        self._count = 0
+
+    # Subscriptions ---------------------------------------------------------------------------------------------------
+
+    def open(
+        self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
+    ) -> None:
+        """Start, replace or remove a subscription's rule. An update that keeps the same rule keeps its state.
+
+        Args:
+            filter: The subscription's text before `then`.
+            again: The subscription was open on an earlier connection. It restarts, unless its state is migrating here.
+            valid: Retained publications are processed first, through `take_valid`.
+        """
+        former = session.folds.get(number)
+        if former is not None and former.fold is not None and former.query == query:
+            former.filter = filter
+            former.fold.side_messages.set_filter(filter)
+            self.context_changed(session)  # the logged inputs would replay differently with this filter too
+            return
+        self.close(session, number)
+        if query is not None:
+            folded = self.begin(session, number, filter, query)
+            folded.awaits_valid = valid
+            if again and session.rules.coming is not None and number not in session.subscriptions.replays:
+                folded.awaits_state = True
+            elif again or former is not None:
+                self._send_restarted(folded)
+
+    def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription[Session]:
+        """Register a subscription with empty rule state. If `query` is None, no rule runs."""
+        self._follow_wall_clock()
+        if session.connection is not None:
+            if self.away_since_us:
+                self._end_pause()  # do this first, because the outage must not affect the new rule
+            self.store.listens(self._clock.time_us)
+        if session.folded_under is None:
+            self._fold_under(session)
+        for_rows, for_backlog = self.budgets.of(session)
+        replay = session.subscriptions.replays.get(number)
+        start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
+        fold = None if query is None else Fold(query, start_us, self._limits, for_rows, session.context)
+        if fold is not None:
+            fold.side_messages.set_filter(filter)
+            fold.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
+        if fold is not None and session.is_condition:
+            fold.buckets = buckets_in(session.subscription_texts[number].policy)
+        backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
+        folded = FoldedSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
+        session.folds[number] = folded
+        self._count += 1
+        self.store.count += session.durable is not None
+        self.store.changed(folded)
+        self.schedule(folded)
+        return folded
+
+    def restart(self, former: FoldedSubscription[Session]) -> FoldedSubscription[Session]:
+        """Discard a subscription's rule state, notify the client, and return the replacement subscription object."""
+        session = former.session
+        waiting, retained = former.backlog.take(), former.retained.take()
+        self.close(session, former.number)
+        folded = self.begin(session, former.number, former.filter, former.query)
+        folded.awaits_valid, folded.awaits_state, folded.edits = former.awaits_valid, former.awaits_state, former.edits
+        for one in retained:
+            if session.permission.admits(one.payload):
+                folded.retained.add(one)
+        if folded.awaits_state:
+            folded.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
+        else:
+            self._send_restarted(folded)
+        self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
+        return folded
+
+    def _send_restarted(self, folded: FoldedSubscription[Session]) -> None:
+        assert folded.fold is not None, "it has just begun"
+        folded.fold.emitted = 1
+        self._counters["fold_restarts"] += 1
+        self.push(folded.session, folded.number, [RuleResult("restarted", self._clock.time_us, number=1)])
+
+    def send_failures(self, session: Session) -> None:
+        """Send an "ended" result for each failed rule to a resuming client, which may have missed it."""
+        for number, folded in session.folds.items():
+            if folded.failure is not None:
+                self.push(session, number, [RuleResult("ended", self._clock.time_us, values=folded.failure)])
+
+    def emit_state(self, session: Session, frame: EmitState) -> int:
+        """Resend a rule's current state, such as its active alarms. Return the estimated CPU time in microseconds."""
+        folded = session.folds.get(frame.number)
+        if folded is None or folded.fold is None:
+            reason = f"subscription {frame.number} has no rule of its own"
+            self._out.write(session, Refused(frame.request, "no_rule", reason, None, None))
+            return ROW_US
+        if not session.is_within_limit:
+            reason = "the client's queue is full: read the earlier results first"
+            self._out.write(session, Refused(frame.request, "too_many", reason, None, None))
+            return ROW_US
+        self.store.changed(folded)
+        results = folded.fold.current()
+        if results:
+            self.push(session, frame.number, results, initial=True)
+        self._out.write(session, Done(frame.request))
+        return ROW_US * (1 + len(folded.fold.rows))
+
+    def close(self, session: Session, number: int) -> None:
+        """Stop a subscription's rule, and delete its state in memory and on disk."""
+        folded = session.folds.pop(number, None)
+        if folded is not None:
+            self._count -= 1
+            self.store.count -= session.durable is not None
+            self.store.erase(folded)
+            folded.end()
+
+    def forget(self, session: Session) -> None:
+        """Delete all rule state and budgets of a session that has ended."""
+        for number in list(session.folds):
+            self.close(session, number)
+        self.budgets.forget(session)
+        self.lifetimes.forget(session)
+
+    def check_permission(self, session: Session) -> None:
+        """Restart the session's rules if the user's receive permission has changed since their state was built."""
+        if session.is_frozen or session.queue.arriving is not None:
+            return  # the migration's destination checks once it has the state
+        if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
+            return
+        self._fold_under(session)
+        for folded in list(session.folds.values()):
+            if folded.fold is not None:
+                self.restart(folded)
+
+    def _fold_under(self, session: Session) -> None:
+        """Record the receive permission under which the session's rule state is built."""
+        if session.durable is None:
+            session.rules.receives = session.permission.receives
+        else:
+            session.durable.receives = session.permission.receives
+            session.durable.save()
+
+    def context_changed(self, session: Session) -> None:
+        """Snapshot the session's durable rules after the client has changed its `$name` variables.
+
+        A rule's log of inputs would replay differently with the new values.
+        """
+        for folded in session.folds.values():
+            if folded.recorder is not None:
+                folded.recorder.drop_steps()
+                self.store.changed(folded)
+
+    def divide(self, folded: FoldedSubscription[Session], buckets: int, numbers_ahead: int) -> bytes:
+        """Take the keys in these buckets out of a condition, and return their state for a new part.
+
+        The new part's result numbers start `numbers_ahead` above those of this one.
+        """
+        assert folded.fold is not None, "the rule is running"
+        self.store.changed(folded)
+        return folded.fold.divide(buckets, folded.fold.emitted + numbers_ahead)
+
+    def after_outage(
+        self, folded: FoldedSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int
+    ) -> bytes:
+        """Return the result of `divide` as it would be had it stayed in the rule during a restart."""
+        assert folded.fold is not None, "the rule is running"
+        now_us = self._clock.time_us
+        fold = Fold(folded.fold.query, now_us, self._limits)
+        fold.restore(state)
+        fold.pause(begin_us or now_us, now_us, min(now_us - begin_us, self.reconnect_us))
+        fold.emitted = folded.fold.emitted + numbers_ahead  # restoring a backup raises the numbers
+        return fold.encoded()
+
+    # Lifetimes -------------------------------------------------------------------------------------------------------
+
+    def start_lifetime(self, session: Session, number: int, text: str) -> str:
+        """Apply the `lifetime` in a subscription's text, if any. Return the text that a durable session must store."""
+        return self.lifetimes.open(session, number, text, self._clock.time_us)
+
+    def expire(self) -> list[Lifetime]:
+        """End the subscriptions whose lifetime has expired, and return those lifetimes.
+
+        Each subscription receives its last results, followed by an "ended" result.
+        """
+        due = [] if self._membership.recovering else self.lifetimes.take_due(self._clock.time_us)
+        for one in due:
+            self.end(one.session, one.number, EXPIRED, one.end_us)
+        return due
+
+    def end(self, session: Session, number: int, failure: dict[str, Any], at_us: int | None = None) -> None:
+        """Send an "ended" result with this payload, unless the subscription has ended. Timers fire up to `at_us`."""
+        folded = session.folds.get(number)
+        if folded is not None and folded.fold is None:
+            return
+        # A subscription without a rule gets one that has ended, which discards the matches that are in flight.
+        folded = folded or self.begin(session, number, session.spelling(number), None)
+        results, ended = [], RuleResult("ended", at_us or self._clock.time_us, values=failure)
+        if folded.fold is not None:
+            results = [] if at_us is None or _is_behind(folded) else folded.fold.advance(at_us)
+            ended.number = folded.fold.emitted + 1
+        folded.end(failure)
+        self.store.erase(folded)
+        self.store.changed(folded)
+        self.push(session, number, [*results, ended])
+
+    # Input -----------------------------------------------------------------------------------------------------------
+
+    def take(self, session: Session, chunk: Chunk) -> tuple[Chunk, Chunk | None]:
+        """Feed a batch of notifications to their subscriptions' rules.
+
+        Return the notifications of the subscriptions that have no rule, and the rules' results.
+        """
+        folds = session.folds
+        self._follow_wall_clock()
+        numbers = columns.unpack(UINT32, chunk.numbers)
+        plain = [number not in folds for number in numbers]
+        if all(plain):
+            return chunk, None
+        results: list[Chunk] = []
+        first = at = 0
+        for run, sequence, length, matches in zip(
+            columns.unpack(UINT32, chunk.run),
+            columns.unpack(UINT64, chunk.sequence),
+            columns.unpack(UINT32, chunk.lengths),
+            columns.unpack(UINT32, chunk.matches),
+            strict=True,
+        ):
+            last, end = first + matches, at + length
+            payload = chunk.payload[at:end]
+            arrival: Arrival | None = None
+            for number in numbers[first:last]:
+                folded = folds.get(number)
+                if folded is None:
+                    continue
+                if arrival is None:
+                    publisher, instance, time_us = chunk.runs[run]
+                    arrival = Arrival(publisher, instance, sequence, time_us, payload)
+                    attributes = _attributes.decode(payload)
+                found = self._fold(folded, arrival, attributes)
+                if found:
+                    results.append(result_chunk(self._counters, number, found))
+            first, at = last, end
+        rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
+        return rest, joined(results) if results else None
+
+    def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
+        """Collect the retained publications for a new subscription's rule, which arrive sorted by publisher.
+
+        After the last batch, or when they exceed the client's memory limit, the rule processes them in time order.
+        The buffered live readings follow.
+        """
+        folded = session.folds[number]
+        self.store.changed(folded)
+        for one in publications:
+            if session.durable is None and not one.is_final:
+                session.rules.retained = session.rules.retained or {}
+                session.rules.retained[number, one.publisher, one.instance, one.sequence] = self._clock.now_ms
+            folded.retained.add(Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
+        if last or not folded.awaits_valid or not folded.retained.has_capacity:
+            self._take_retained(folded)
+        if last:
+            folded.awaits_valid = False
+            self.take_all(folded, folded.backlog.take())
+
+    def _take_retained(self, folded: FoldedSubscription[Session]) -> None:
+        arrivals = folded.retained.take()
+        if folded.fold is None:
+            return
+        results: list[RuleResult] = []
+        for one in sorted(arrivals, key=folded.fold.time_of):
+            results += self.feed(folded, one, _attributes.decode(one.payload), is_retained=True)
+        if results:
+            for each in results:
+                each.late = False  # retained publications predate the rule's clock, so they are not late
+            self.push(folded.session, folded.number, results, initial=True)
+
+    def take_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> None:
+        """Feed buffered readings to a rule, and queue its results for the client."""
+        results = self._fold_all(folded, arrivals)
+        if results:
+            self.push(folded.session, folded.number, results)
+
+    def _fold_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> list[RuleResult]:
+        return [result for one in arrivals for result in self._fold(folded, one, _attributes.decode(one.payload))]
+
+    def _fold(
+        self, folded: FoldedSubscription[Session], arrival: Arrival, attributes: dict[str, Any]
+    ) -> list[RuleResult]:
+        """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained publications."""
+        rules = folded.session.rules
+        if folded.fold is None or rules.are_stopped:
+            return []
+        if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
+            return []
+        if rules.retained and (folded.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained:
+            return []  # a retransmission of a reading that the rule has already received as a retained publication
+        self.store.changed(folded)
+        if not (folded.awaits_valid or folded.awaits_state):
+            return self.feed(folded, arrival, attributes)
+        backlog = folded.backlog
+        backlog.add(arrival)
+        if folded.awaits_state:
+            backlog.trim()  # the oldest readings are the most likely to be in the migrated state already
+        elif len(backlog.readings) >= self._limits.parts or not backlog.has_capacity:
+            # Retained publications are arriving too slowly because the client is not reading. Give up ordering instead
+            # of dropping readings.
+            folded.awaits_valid = False
+            self._take_retained(folded)
+            return self._fold_all(folded, backlog.take())
+        return []
+
+    def feed(
+        self,
+        folded: FoldedSubscription[Session],
+        arrival: Arrival,
+        attributes: dict[str, Any],
+        *,
+        is_retained: bool = False,
+    ) -> list[RuleResult]:
+        """Pass one reading to a rule, and return the results. The rule is ended if it exceeds a limit."""
+        fold = folded.fold
+        if fold is None:
+            return []
+        if arrival.time_us < folded.edits.recheck_until_us and not evaluate(accepted_tree(folded.filter), attributes):
+            return []  # it was matched before the condition's filter was edited
+        if self.away_since_us:
+            self._end_pause()
+        self._counters["folded"] += 1
+        folded.session.traffic.folded += 1
+        if folded.is_part:
+            self._counters["folded_divided"] += 1
+        now_us = self._clock.time_us
+        if fold.query.at is None:
+            now_us += CLOCKS_US
+        elif is_retained:
+            now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
+        try:
+            never = self._private.get(publisher_of(folded.session.client_id)) if self._private else None
+            if never is not None and never.withholds(attributes):
+                fold.skips.add("private", REASONS["private"])
+                found = []
+            else:
+                found = fold.take(arrival, attributes, now_us)
+        except RefusedError as error:
+            folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
+            self.store.erase(folded)
+            self.store.changed(folded)
+            return [RuleResult("ended", self._clock.time_us, number=fold.emitted + 1, values=folded.failure)]
+        folded.note(arrival, fold.skips.latest or fold.last_key)
+        self.schedule(folded)
+        return found
+
+    # Time ------------------------------------------------------------------------------------------------------------
+
+    def _follow_wall_clock(self) -> None:
+        """Adjust all rule timers if the system clock has jumped since the last call."""
+        step_us = self._steps.step_us(self._clock.time_us, self._clock.now_ms)
+        if not step_us:
+            return
+        self.clock_us = min(self.clock_us, self._clock.time_us - self.grace_us)
+        self._stopped_until_us = min(self._stopped_until_us + step_us, self._clock.time_us + self.grace_us)
+        self._step_all(step_us)
+
+    def stalled(self, length_us: int) -> None:
+        """Postpone all rule timers after this process has stalled for `length_us`.
+
+        Call this before the tick. The rules' clock also stops briefly, so that the readings which queued up in the
+        sockets meanwhile still count in their period.
+        """
+        self._stopped_until_us = max(
+            self._stopped_until_us, self._clock.time_us + length_us + min(self.grace_us, length_us // 2)
+        )
+        self._step_all(length_us, self._clock.time_us)
+
+    def _step_all(self, step_us: int, stalled_us: int | None = None) -> None:
+        if self.away_since_us:
+            return  # the step counts as part of the outage
+        for folded in self.running():
+            assert folded.fold is not None, "it is running"
+            if _is_in_past(folded):
+                continue
+            folded.fold.step(step_us, stalled_us)
+            self.store.changed(folded)
+            self.schedule(folded)
+
+    def running(self) -> Iterator[FoldedSubscription[Session]]:
+        for session in self._table.sessions.values():
+            yield from (folded for folded in session.folds.values() if folded.fold is not None)
+
+    def has_near_timer(self) -> bool:
+        """Return whether a rule's timer or a subscription's lifetime may expire within a second."""
+        soon_us = self._clock.time_us + 1_000_000
+        return self.lifetimes.may_expire(soon_us) or (bool(self._due) and self._due[0][0] <= soon_us - self.grace_us)
+
+    def tick(self) -> None:
+        self.notices.tick()
+        self._follow_wall_clock()
+        if self._membership.recovering or self._membership.view is None:
+            self._stopped_until_us = self._clock.time_us + self.grace_us
+        elif self.away_since_us:
+            self._end_pause()
+        if not self.away_since_us:
+            self.store.listens(self._clock.time_us)
+        if self._clock.time_us < self._stopped_until_us:
+            return
+        self.clock_us = max(self.clock_us, self._clock.time_us - self.grace_us)
+        seen = []
+        while self._due and self._due[0][0] <= self.clock_us:
+            due_us, _, folded = heappop(self._due)
+            if folded.fold is None or folded.due_us != due_us:
+                continue
+            folded.due_us = None
+            seen.append(folded)
+            if _is_behind(folded):
+                continue
+            if _may_emit(folded):
+                self.store.changed(folded)
+                results = folded.fold.advance(self.clock_us, TIMERS_PER_TICK)
+                if results:
+                    self.push(folded.session, folded.number, results, has_more=folded.fold.due_us <= self.clock_us)
+            else:
+                folded.fold.hold(self._clock.time_us)
+        for folded in seen:
+            self.schedule(folded)
+        self.forwarders.tick()
+
+    def _is_space_short(self, *, is_retained: bool) -> bool:
+        fills = [fill for _, fill, _ in self.retained_fills()] if is_retained else []
+        return max([self.budgets.rows.key_fill, *fills]) >= SUMMARY_FILL
+
+    def _confirm(self, folded: FoldedSubscription[Session], progress: FoundProgress) -> None:
+        """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""
+        if folded.fold is None or _is_behind(folded) or is_migrating(folded) or not _may_emit(folded):
+            return
+        self.store.changed(folded)
+        until_us = min(progress.until_us - self.grace_us, self.clock_us)
+        if results := folded.fold.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
+            self.push(folded.session, folded.number, results)
+        self.schedule(folded)
+
+    def _end_pause(self) -> None:
+        """End the outage after a restart, and postpone the durable rules' timers by its length.
+
+        Devices that retry with exponential backoff can take as long again to reconnect, so `silent` waits for that too.
+        """
+        begin_us, self.away_since_us = self.away_since_us, 0
+        grace_us = min(self._clock.time_us - begin_us, self.reconnect_us)
+        self.store.listens(self._clock.time_us)
+        self._stopped_until_us = self._clock.time_us + self.grace_us
+        for folded in self.running():
+            if folded.fold is not None and folded.recorder is not None and not _is_in_past(folded):
+                folded.fold.pause(begin_us, self._clock.time_us, grace_us)
+                folded.recorder.drop_steps()
+                self.store.changed(folded)
+                self.schedule(folded)
+
+    def schedule(self, folded: FoldedSubscription[Session]) -> None:
+        """After a rule has run, schedule its next timer and the notices about the readings that it skipped."""
+        if folded.fold is None:
+            return
+        if self.active is not None:
+            self.active[folded] = None
+        if folded.fold.skips.counts:
+            self.notices.collect(folded)
+        if (folded.fold.timelines or folded.fold.gateways) and folded.fold.awaited:
+            self.forwarders.waiting[folded] = None
+        due_us = folded.fold.due_us
+        if folded.due_us is None or due_us < folded.due_us:
+            folded.due_us = due_us
+            self._pushed += 1
+            heappush(self._due, (due_us, self._pushed, folded))
+            if len(self._due) > 4 * self._count + HEAP_SLACK:
+                # Most heap entries are stale. Drop them, so that they do not keep closed sessions in memory.
+                self._due = [one for one in self._due if one[2].fold is not None and one[2].due_us == one[0]]
+                heapify(self._due)
+
+    # Results ---------------------------------------------------------------------------------------------------------
+
+    def push(
+        self, session: Session, number: int, results: list[RuleResult], *, initial: bool = False, has_more: bool = False
+    ) -> None:
+        """Queue a rule's results. With `has_more`, the same burst continues on the next tick."""
+        chunk = result_chunk(self._counters, number, results, initial=initial)
+        if session.durable is None and has_more:
+            session.outbox.allow_published_burst(chunk, self._limits.keys)
+        elif session.durable is None and len(results) > 1:
+            session.outbox.allow_burst(number, chunk)
+        (session.durable or session.outbox).push(chunk)
+        self._table.touched[session.key & SESSION_MASK] = session
+
+    def gauges(self) -> dict[str, int]:
+        """Return the rule metrics: the number of rules and keys, their estimated bytes, and the lag of their clock."""
+        behind_us = max(self._clock.time_us - self.clock_us, 0) if self._count and self.clock_us else 0
+        return {
+            "folds": self._count,
+            "fold_rows": self.budgets.rows.keys,
+            "fold_bytes": self.budgets.rows.size + self.budgets.backlogs.size,
+            "fold_behind_ms": behind_us // 1000,
+        }

@@ -1,0 +1,226 @@
+"""Cluster membership of a broker process (slice): joining, connecting to peers, heartbeats, reports, and leaving.
+
+LaneUp (coordinator)  ->  send Join
+Install               ->  connect to the next layer's slices, then send Installed
+Prepare               ->  connect to the next view's slices, including those of the same layer that exchange state,
+                          then send Prepared
+Tick                  ->  send Heartbeat with the counters, and Report when one is due
+Gone                  ->  close the lane to the process that exited
+Recover               ->  like Install, for a view in which some slices have new incarnations
+Flushed               ->  send Left, because all outgoing messages have been delivered
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from cluster.access_point.machine import AccessPoint
+from cluster.config import Config
+from cluster.exit_point.machine import ExitPoint
+from cluster.messages import (
+    ACCESS_POINT,
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    MATCHER,
+    Connect,
+    Disconnect,
+    Event,
+    Flushed,
+    Gone,
+    Heartbeat,
+    Install,
+    Installed,
+    Instruction,
+    Join,
+    LaneDown,
+    LaneUp,
+    Left,
+    Member,
+    Peer,
+    Prepare,
+    Prepared,
+    Received,
+    Recover,
+    Retire,
+    Send,
+    Tick,
+)
+from cluster.metrics.measures import Measures
+from cluster.view import View, view_of
+from cluster.view.assignment import group_moves
+from cluster.view.routing import reroutes
+
+DOWNSTREAM = {
+    CONNECTION_POINT: ACCESS_POINT,
+    ACCESS_POINT: MATCHER,
+    MATCHER: EXIT_POINT,
+    EXIT_POINT: CONNECTION_POINT,
+}
+"""The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
+
+OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
+"""The message and event types that concern cluster membership.
+
+`Role` handles them, in addition to or instead of the layer's state machine.
+"""
+
+
+class Machine(Protocol):
+    def handle(self, event: Event) -> list[Instruction]:
+        """Handle one event and return the resulting instructions, in order."""
+        ...
+
+    def gauges(self) -> dict[str, int]: ...
+
+
+def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> Machine:
+    """Create the state machine for a broker process. The two large ones are imported only when needed.
+
+    Args:
+        key: A random HMAC key for a connection point's cache of successful logins.
+    """
+    if peer.layer == MATCHER:
+        from cluster.matcher.machine import Matcher
+
+        return Matcher(peer.slot, incarnation, config)
+    if peer.layer == CONNECTION_POINT:
+        from cluster.connection_point.machine import ConnectionPoint
+
+        return ConnectionPoint(peer.slot, incarnation, config, key)
+    kinds: dict[str, type[AccessPoint] | type[ExitPoint]] = {ACCESS_POINT: AccessPoint, EXIT_POINT: ExitPoint}
+    return kinds[peer.layer](peer.slot, incarnation, config)
+
+
+class Role:
+    """Wraps the state machine of a broker process (slice), and handles that process's cluster membership.
+
+    Args:
+        join: The message to send to the coordinator on connecting.
+        measures: The source of metric reports. None disables them.
+    """
+
+    def __init__(
+        self, peer: Peer, join: Join, machine: Machine, config: Config, measures: Measures | None = None
+    ) -> None:
+        self.peer = peer
+        self.machine = machine
+        self._join = join
+        self.measures = measures
+        self._heartbeat_ms = config.timing.role_heartbeat_ms
+        self._reported_ms: int | None = None
+        self._view: View | None = None
+        self._next: View | None = None
+        self._up: set[Peer] = set()
+        self._dialled: dict[Peer, int] = {}  # the incarnation last dialled for each peer
+        self._missing: set[Peer] = set()
+        self._answer: Installed | Prepared | None = None  # to send once all lanes are connected
+        self._joined = False
+        self._left = False
+
+    def handle(self, event: Event) -> list[Instruction]:
+        if type(event.message if type(event) is Received else event) not in OF_MEMBERSHIP:
+            return self.machine.handle(event)  # the data path avoids the slow match statement below
+        if isinstance(event, Received) and isinstance(event.message, Gone):
+            return [Disconnect(event.message.member)]
+        # Apart from Gone, the layer's state machine sees every event too, and sees it first.
+        out = self.machine.handle(event)
+        match event:
+            case Tick(now_ms) if self._joined:
+                if self._reported_ms is None or now_ms - self._reported_ms >= self._heartbeat_ms:
+                    self._reported_ms = now_ms
+                    out = [*out, Send(COORDINATOR_PEER, Heartbeat(self.machine.gauges()))]
+                if self.measures is not None and self.measures.due(now_ms):
+                    out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
+            case LaneUp(peer):
+                self._up.add(peer)
+                if peer == COORDINATOR_PEER:
+                    self._joined = True
+                    # The coordinator may have restarted and missed the earlier Left.
+                    left = [Send(COORDINATOR_PEER, Left())] if self._left else []
+                    # Join identifies this process, so it precedes anything that the state machine sends on the new
+                    # lane.
+                    return [Send(COORDINATOR_PEER, self._join), *left, *out]
+                if peer in self._missing:
+                    self._missing.discard(peer)
+                    return [*out, *self._answer_if_up()]
+            case LaneDown(peer):
+                self._up.discard(peer)
+            case Received(_, Install() | Recover() as install):
+                # This looks up the dropped members in the old views, so it runs before they are replaced.
+                out = [*out, *self._disconnect_dropped(install)]
+                self._view = view_of(install)
+                self._next = None
+                return [*out, *self._connect(self._downstream(self._view), {}, Installed(install.epoch))]
+            # Prepared is withheld until all lanes of the next view are up, so that the view change sends nothing to an
+            # unconnected peer.
+            case Received(_, Prepare() as prepare):
+                assert self._view is not None, "a second view before a first"
+                self._next = view_of(prepare)
+                within = self._within(self._view, self._next)
+                return [*out, *self._connect(self._downstream(self._next), within, Prepared(prepare.epoch))]
+            case Received(_, Retire(epoch)):
+                if self._next is not None and self._next.epoch == epoch:
+                    self._view = self._next
+            case Flushed():
+                self._left = True
+                return [*out, Send(COORDINATOR_PEER, Left())]
+            case _:
+                pass
+        return out
+
+    def gauges(self) -> dict[str, int]:
+        return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
+
+    def _disconnect_dropped(self, message: Install | Recover) -> list[Instruction]:
+        """Close the links (lanes) to dead matchers that a failover has removed from the cluster view.
+
+        Gone also closes them, but is lost if the coordinator crashes. Such a lane may never be replaced, and its
+        unacknowledged messages would prevent this slice from ever leaving.
+        """
+        if not isinstance(message, Recover):
+            return []
+        replaced = {Peer(*name) for name in message.replaced if name[0] == MATCHER}
+        dropped = replaced - {member.peer for member in message.members}
+        known = {member for view in (self._view, self._next) if view is not None for member in view.members}
+        return [Disconnect(one) for one in sorted(known, key=lambda one: one.incarnation) if one.peer in dropped]
+
+    def _downstream(self, view: View) -> list[Member]:
+        return [member for member in view.members if member.layer == DOWNSTREAM[self.peer.layer]]
+
+    def _within(self, before: View, after: View) -> dict[Peer, Member]:
+        """Return the processes of this layer with which this one exchanges state when the membership changes."""
+        slots: set[int] = set()
+        if self.peer.layer == MATCHER:
+            for _, source, target in group_moves(before.owners, after.owners):
+                if self.peer.slot in (source, target):
+                    slots.update((source, target))
+        elif self.peer.layer == EXIT_POINT and reroutes(before, after, EXIT_POINT):
+            slots = {*before.exit_points, *after.exit_points}
+        slots.discard(self.peer.slot)
+        peers = [Peer(self.peer.layer, slot) for slot in sorted(slots)]
+        members = ((peer, after.member(peer) or before.member(peer)) for peer in peers)
+        return {peer: member for peer, member in members if member is not None}
+
+    def _connect(
+        self, dialled: list[Member], within: dict[Peer, Member], answer: Installed | Prepared
+    ) -> list[Instruction]:
+        """Connect to the peers that are not connected yet, and send `answer` once all links are up.
+
+        Between two processes of the same layer, the one with the lower slot opens the connection.
+        """
+        self._answer = answer
+        self._missing = {member.peer for member in dialled} | set(within)
+        dialled = [*dialled, *(member for peer, member in within.items() if peer > self.peer)]
+        for member in dialled:
+            if self._dialled.get(member.peer, member.incarnation) != member.incarnation:
+                self._up.discard(member.peer)  # the existing lane is to an older incarnation
+            self._dialled[member.peer] = member.incarnation
+        self._missing -= self._up
+        return [*(Connect(member) for member in dialled if member.peer in self._missing), *self._answer_if_up()]
+
+    def _answer_if_up(self) -> list[Instruction]:
+        if self._missing or self._answer is None:
+            return []
+        answer, self._answer = self._answer, None
+        return [Send(COORDINATOR_PEER, answer)]

@@ -1,0 +1,148 @@
+"""Carries the state of an alarm rule (`when`, `silent`) over to an edited version of the rule.
+
+Each key keeps its times, and its newest reading is evaluated again. The results of an edit are the difference between
+the active alarms before and after it, so an alarm that still holds emits nothing and keeps its `since`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from cluster.language.context import NO_CONTEXT
+from cluster.rules.condition import ENDING, PENDING, ConditionRow, ConditionRule
+from cluster.rules.keys import Key, bucket_bit
+from cluster.rules.needs import value_needs
+from cluster.rules.parsed import Query
+from cluster.rules.rows import Arrival, RuleResult
+from cluster.rules.running import Fold
+from cluster.rules.silence import SilenceRow, WatchedRow
+from cluster.rules.table import AnyRow
+from cluster.rules.windows import NEVER
+from cluster.wire.results import NOTE_ATTRIBUTE
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
+
+def can_carry(old: Query, new: Query) -> bool:
+    """Return whether both rules are alarms without a lifetime that have the same keys and the same source of time."""
+    are_alarms = all(one.rule in ("when", "silent") and one.lifetime is None for one in (old, new))
+    return are_alarms and (old.per, old.at) == (new.per, new.at)
+
+
+class CarriedState:
+    """The state of a running rule, converted for the rule `query`. The running rule must be closed afterwards.
+
+    Args:
+        admits: The new filter, if it has changed. A key whose newest reading fails it is dropped.
+        keeps_history: False if a key's earlier readings may fail the new filter although its newest one passes.
+    """
+
+    def __init__(
+        self,
+        fold: Fold,
+        query: Query,
+        now_us: int,
+        admits: Callable[[dict[str, Any]], bool | None] | None,
+        *,
+        keeps_history: bool,
+    ) -> None:
+        self._old, self._new, self._now_us = fold.query, query, now_us
+        self._admits, self._keeps_history = admits, keeps_history
+        self._old_rule, self._rule = (
+            None if one.when is None else ConditionRule(one, fold.limits, NO_CONTEXT) for one in (fold.query, query)
+        )
+        self._has_other_values = value_needs(fold.query) != value_needs(query)
+        self._alarms = _alarms(fold)
+        state = self._state = fold.head()
+        fresh = Fold(query, now_us - state.skew_us, fold.limits)  # it has a row for each key in `expect`
+        state.query, state.timelines = query.text, dict(fold.timelines)
+        state.waiting = [one for one in fold.waiting() if self._is_admitted(one[1])]
+        state.clocks = dict(fold.clocks)
+        for key, row in fold.rows.items():
+            carried = self._row(row, fold.time_of_key(key, now_us), is_expected=key in fresh.rows)
+            # A row whose alarm has ended stays until the key's next reading, so that undoing the edit restores the
+            # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
+            if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
+                state.rows[key] = carried
+        retired = set(fold.query.expected_keys()) - fold.rows.keys()
+        for key, row in fresh.rows.items():
+            is_own = fold.buckets is None or fold.buckets & bucket_bit(key)
+            if is_own and key not in state.rows and key not in retired:
+                state.rows[key] = row
+                state.timelines.pop(key, None)
+                if key in fresh.clocks:
+                    state.clocks[key] = fresh.clocks[key]
+
+    def load(self, fold: Fold, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
+        """Load the state into the new rule, and return the ends and the starts of alarms, numbered in that order.
+
+        With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
+        """
+        fold.resume(self._state, {})
+        before, after = self._alarms, _alarms(fold)
+        ends = [self._end_of(one, note) for name, one in before.items() if restates or name not in after]
+        starts = [one for name, one in after.items() if restates or name not in before]
+        for one in (*ends, *starts):
+            fold.emitted += 1
+            one.number, one.at_us = fold.emitted, self._now_us
+        return ends, starts
+
+    def _end_of(self, alarm: RuleResult, note: str) -> RuleResult:
+        # A silence ends with "retired", because "back" would claim that the device has reported.
+        what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
+        added[NOTE_ATTRIBUTE] = note
+        own = {} if alarm.arrival is None else _attributes(alarm.arrival.payload)
+        # The added attributes come first, because the limit of a publication cuts off the last ones.
+        return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | own | added)
+
+    def _is_admitted(self, arrival: Arrival) -> bool:
+        return self._admits is None or bool(self._admits(_attributes(arrival.payload)))
+
+    def _row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
+        """Convert a key's row, or return None to drop the key. `now_us` is on the key's timeline."""
+        if isinstance(row, WatchedRow):
+            condition, silence = row.condition, row.silence
+        elif isinstance(row, SilenceRow):
+            condition, silence = ConditionRow(newest=row.newest), row
+        else:
+            assert isinstance(row, ConditionRow), "only alarms are carried"
+            condition, silence = row, SilenceRow(row.time_us, row.time_us, heard_us=row.time_us, newest=row.newest)
+        readings = {one for one in (condition.newest, silence.newest) if one is not None}
+        if not (all(map(self._is_admitted, readings)) if readings else is_expected):
+            return None
+        condition.time_us = silence.time_us = row.time_us
+        if self._rule is not None:
+            self._convert_condition(self._rule, condition)
+        if self._new.silent is None:
+            return condition
+        silence.is_expected = is_expected
+        longer_us = self._new.silent - (self._old.silent or 0)
+        if silence.due_us != NEVER:
+            silence.due_us += longer_us  # a shift keeps the allowance for outages
+        elif silence.is_silent and longer_us > 0 and silence.heard_us + self._new.silent > now_us:
+            silence.is_silent, silence.due_us = False, silence.heard_us + self._new.silent
+        if self._rule is None:
+            return silence
+        return WatchedRow(row.time_us, min(condition.due_us, silence.due_us), condition=condition, silence=silence)
+
+    def _convert_condition(self, rule: ConditionRule, row: ConditionRow) -> None:
+        old, new = self._old, self._new
+        if row.state == PENDING:
+            row.state_us += (new.lasting or 0) - (old.lasting or 0)
+        elif row.state == ENDING:
+            row.state_us += (new.ended_for or 0) - (old.ended_for or 0)
+        if self._keeps_history:
+            rule.adopt(row, self._old_rule, needs_proof=self._has_other_values)
+        else:
+            row.since_us = row.time_us
+            rule.adopt(row, None, needs_proof=True)
+
+
+def _alarms(fold: Fold) -> dict[tuple[Key | None, str], RuleResult]:
+    emitted = fold.emitted
+    found = {(one.key, one.what): one for one in fold.current()}
+    fold.emitted = emitted
+    return found

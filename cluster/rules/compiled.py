@@ -1,0 +1,412 @@
+"""Compiles rule expressions to Python functions, and maintains the per-key state that they read.
+
+Evaluation uses the three-valued logic of filters: None means unknown, and results from an absent, null or mistyped
+attribute. A compiled function takes the reading's attributes and `memory`, the key's list of accumulators, which
+`RowMemory` updates.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from cluster.errors import FilterError
+from cluster.language import geo
+from cluster.language.context import Context, ContextName, bound_predicate, names_of
+from cluster.language.evaluate import evaluate
+from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate, Scalar
+from cluster.rules import expression
+from cluster.rules.expression import (
+    TESTED,
+    Absolute,
+    Aggregate,
+    AnyOf,
+    Arithmetic,
+    Compared,
+    ConditionNode,
+    Constant,
+    Distance,
+    HowMany,
+    LastTold,
+    LastValue,
+    Negated,
+    Node,
+    NotTrue,
+    Placed,
+    PresentValue,
+    RowFunction,
+    Selected,
+    Tested,
+    ValueNode,
+)
+from cluster.rules.spans import Readings, length_of
+from cluster.rules.windows import (
+    NEVER,
+    Accumulator,
+    Increase,
+    Members,
+    NewestValue,
+    PreviousValue,
+    SlidingWindow,
+    Tally,
+)
+
+Attributes = Mapping[str, Any]
+Memory = list[Accumulator]
+Evaluator = Callable[[Attributes, Memory], Any]
+
+_COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
+    "==": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+}
+_ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
+    "+": operator.add,
+    "-": operator.sub,
+    "*": operator.mul,
+    "/": operator.truediv,
+}
+NOTHING: Attributes = {}
+"""The empty attributes that an expression is evaluated on when a timer, not a publication, triggers it."""
+
+
+class RowMemory:
+    """Compiles a rule's expressions, and updates the per-key state of their functions such as `last` and `mean`.
+
+    Args:
+        nodes: The expressions, which share accumulators for identical function calls.
+        limit: Maximum number of values in an exact window, and of distinct values counted by `how_many`.
+        context: The values of `$names`, looked up on every evaluation.
+    """
+
+    def __init__(self, *nodes: Node | None, limit: int, context: Context) -> None:
+        self._context = context
+        self._limit = limit
+        self._functions: list[RowFunction] = []
+        self._places: dict[str, int] = {}
+        for node in expression.walk(*nodes):
+            if isinstance(node, RowFunction):
+                # Deduplicate by repr, because the nodes for `x == 1` and `x == true` are equal in Python.
+                name = repr(LastValue(node.name) if isinstance(node, LastTold) else node)
+                if name not in self._places:
+                    self._places[name] = len(self._functions)
+                    self._functions.append(node)
+        self._operands = [self._operand(function) for function in self._functions]
+        windowed = [(place, node) for place, node in enumerate(self._functions) if isinstance(node, Aggregate)]
+        self._all_windows = [(place, node.function, length_of(node.span)) for place, node in windowed if node.span]
+        self._windows = [(place, node.function, node.span) for place, node in windowed if isinstance(node.span, int)]
+        """The time windows: each one's place in a key's memory, its function and its length."""
+        self.longest_us = max((span_us for _, _, span_us in self._windows), default=0)
+        self.is_unbounded = len(self._windows) < len(self._functions) or any(
+            node.function == "increase" for _, node in windowed
+        )
+        """Whether a reading can affect results for ever, as with `last(x)`, rather than only during a time window."""
+        self.used = bool(self._functions)
+        self.told_names = tuple(one.name for one in expression.walk(*nodes) if isinstance(one, LastTold))
+
+    def _operand(self, function: RowFunction) -> Evaluator | None:
+        if isinstance(function, Aggregate) and function.operand is not None:
+            return self.compile(function.operand)
+        if isinstance(function, HowMany) and function.condition is not None:
+            return self.compile(function.condition)
+        return None
+
+    def new(self) -> Memory:
+        return [_new(function) for function in self._functions]
+
+    def inherit(self, memory: Memory, former: RowMemory, its_memory: Memory) -> None:
+        """Take over a key's state of the functions that an earlier version of the rule had too."""
+        for name in self._places.keys() & former._places.keys():
+            memory[self._places[name]] = its_memory[former._places[name]]
+
+    def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
+        """Update a key's windows, totals and last values with a reading. Raises RefusedError if `how_many` is full."""
+        for accumulator, function, operand in zip(memory, self._functions, self._operands, strict=True):
+            if type(function) is Aggregate:
+                value = accepted(function.function, 1 if operand is None else operand(attributes, memory))
+                if value is not None:
+                    self._aggregate(accumulator, function, value, at_us)
+            elif type(accumulator) is NewestValue:
+                assert isinstance(function, LastValue | LastTold)
+                value = attributes.get(function.name)
+                if value is not None:
+                    accumulator.newest = value
+            else:
+                assert isinstance(function, HowMany)
+                assert type(accumulator) is Members
+                name = attributes.get(function.name)
+                if name is not None:
+                    accumulator.set(name, True if operand is None else operand(attributes, memory), self._limit)
+
+    def _aggregate(self, accumulator: Accumulator, node: Aggregate, value: Any, at_us: int) -> None:
+        if type(accumulator) is Increase:
+            value = accumulator.step_to(value)
+            accumulator = accumulator.steps
+        if type(accumulator) is SlidingWindow:
+            span = node.span
+            if type(span) is int:
+                accumulator.add(node.function, at_us, value, span, self._limit)
+            else:
+                assert type(span) is Readings
+                position = accumulator.next_position
+                accumulator.add(node.function, position, value, span.count, self._limit)
+                accumulator.expire(node.function, position - span.count)
+        elif type(accumulator) is NewestValue:
+            if node.function == "last" or accumulator.newest is None:
+                accumulator.newest = value
+        else:
+            assert isinstance(accumulator, Tally | PreviousValue)
+            accumulator.add(value)
+
+    def expire(self, memory: Memory, at_us: int) -> None:
+        """Evict expired values from the sliding windows. A value with timestamp t expires at t + span."""
+        for place, function, span_us in self._windows:
+            _window(memory[place]).expire(function, at_us - span_us)
+
+    def next_us(self, memory: Memory) -> int:
+        """Return the time at which the next value expires from a window, or NEVER if all windows are empty."""
+        soonest = NEVER
+        for place, _, span_us in self._windows:
+            soonest = min(soonest, _window(memory[place]).oldest_us + span_us)
+        return soonest
+
+    def record_result(self, memory: Memory) -> None:
+        """Save the key's latest values when the rule emits a result, for the rule function `told(x)` to return."""
+        for accumulator in memory:
+            if type(accumulator) is NewestValue:
+                accumulator.told = accumulator.newest
+
+    def size(self, memory: Memory) -> int:
+        """Estimate the memory of a key's accumulators in bytes."""
+        total = 64
+        for accumulator in memory:
+            total += accumulator.size
+        return total
+
+    def summarise(self, memory: Memory) -> bool:
+        """Summarise a key's long windows to save memory, and return whether any window changed."""
+        changed = False
+        for place, function, length in self._all_windows:
+            changed |= _window(memory[place]).summarise(function, length)
+        return changed
+
+    def retire(self, memory: Memory, name: str, value: Scalar) -> bool:
+        """Remove a device from each `how_many` that counts the attribute `name`. Return whether one had counted it."""
+        removed = False
+        for accumulator, function in zip(memory, self._functions, strict=True):
+            if isinstance(function, HowMany) and function.name == name:
+                assert type(accumulator) is Members
+                removed |= accumulator.remove(value)
+        return removed
+
+    # Compilation ---------------------------------------------------------------------------------------------------
+
+    def compile(self, node: Node) -> Evaluator:
+        """Compile a node to a function that returns its value. A condition returns True, False or None (unknown)."""
+        if isinstance(node, ConditionNode):
+            return self._condition(node)
+        return self._value(node)
+
+    def _value(self, node: ValueNode) -> Evaluator:
+        if isinstance(node, Constant):
+            constant = node.value
+            return lambda attributes, memory: constant
+        if isinstance(node, PresentValue):
+            name = node.name
+            return lambda attributes, memory: attributes.get(name)
+        if isinstance(node, ContextName):
+            context = self._context
+            return lambda attributes, memory: context.get(node.name)
+        if isinstance(node, Arithmetic):
+            return _arithmetic(_ARITHMETIC[node.operator], self._value(node.left), self._value(node.right))
+        if isinstance(node, Absolute):
+            operand = self._value(node.operand)
+
+            def absolute(attributes: Attributes, memory: Memory) -> Any:
+                value = operand(attributes, memory)
+                return abs(value) if type(value) is int or type(value) is float else None
+
+            return absolute
+        if isinstance(node, Distance):
+            return _distance(node, self._context)
+        if isinstance(node, Selected):
+            selected, holds = self._value(node.operand), self._condition(node.condition)
+            return lambda attributes, memory: selected(attributes, memory) if holds(attributes, memory) else None
+        return self._row_function(node)
+
+    def _row_function(self, node: RowFunction) -> Evaluator:
+        place = self._places[repr(LastValue(node.name) if isinstance(node, LastTold) else node)]
+        if isinstance(node, LastValue):
+            return lambda attributes, memory: memory[place].newest  # type: ignore[union-attr]
+        if isinstance(node, LastTold):
+            return lambda attributes, memory: memory[place].told  # type: ignore[union-attr]
+        if isinstance(node, HowMany):
+            if node.condition is None:
+                return lambda attributes, memory: len(memory[place].satisfied)  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[place].count  # type: ignore[union-attr]
+        function = node.function
+        if function == "previous":
+            return lambda attributes, memory: memory[place].previous  # type: ignore[union-attr]
+        if function == "increase":
+            return lambda attributes, memory: memory[place].steps.result("sum")  # type: ignore[union-attr]
+        if function == "count" and isinstance(node.span, Readings):
+            length = node.span.count  # a summarised window holds a few values too many
+            return lambda attributes, memory: min(len(_window(memory[place])), length)
+        if function in ("first", "last") and node.span is None:
+            return lambda attributes, memory: memory[place].newest  # type: ignore[union-attr]
+        return lambda attributes, memory: memory[place].result(function)  # type: ignore[union-attr]
+
+    def _condition(self, node: ConditionNode) -> Evaluator:
+        if isinstance(node, Compared):
+            return _compared(node, self._value(node.left), self._value(node.right))
+        if isinstance(node, Tested) and isinstance(node.operand, PresentValue):
+            # Test the attribute itself, not its value, so that `is null` can distinguish null from absent.
+            return self._condition(Placed(msgspec.structs.replace(node.predicate, attribute=node.operand.name)))
+        if isinstance(node, Tested):
+            operand, holds = self._value(node.operand), _predicate(node.predicate, self._context)
+
+            def tested(attributes: Attributes, memory: Memory) -> bool | None:
+                value = operand(attributes, memory)
+                return holds(NOTHING if value is None else {TESTED: value})
+
+            return tested
+        if isinstance(node, Placed):
+            placed = _predicate(node.predicate, self._context)
+            return lambda attributes, memory: placed(attributes)
+        if isinstance(node, Negated):
+            negated = self._condition(node.operand)
+
+            def negation(attributes: Attributes, memory: Memory) -> bool | None:
+                value = negated(attributes, memory)
+                return None if value is None else not value
+
+            return negation
+        if isinstance(node, NotTrue):
+            inside = self._condition(node.operand)
+            return lambda attributes, memory: inside(attributes, memory) is not True
+        return _joined([self._condition(one) for one in node.operands], decisive=isinstance(node, AnyOf))
+
+
+def _new(function: RowFunction) -> Accumulator:
+    if isinstance(function, LastValue | LastTold):
+        return NewestValue()
+    if isinstance(function, HowMany):
+        return Members()
+    if function.function == "previous":
+        return PreviousValue()
+    if function.function in ("first", "last") and function.span is None:
+        return NewestValue()
+    values = Tally() if function.span is None else SlidingWindow()
+    return Increase(values) if function.function == "increase" else values
+
+
+def _window(accumulator: Accumulator) -> SlidingWindow:
+    window = accumulator.steps if type(accumulator) is Increase else accumulator
+    assert type(window) is SlidingWindow
+    return window
+
+
+def accepted(function: str, value: Any) -> Any:
+    """Convert a value to the input of an aggregate function. Return None if the function ignores the value."""
+    if function == "count":
+        return None if value is None else 1
+    return value if type(value) is float or type(value) is int or function in ("first", "last", "previous") else None
+
+
+def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
+    """Compile a short-circuiting `or` if `decisive` is true, otherwise an `and`."""
+
+    def joined(attributes: Attributes, memory: Memory) -> bool | None:
+        result: bool | None = not decisive
+        for operand in operands:
+            value = operand(attributes, memory)
+            if value is decisive:
+                return bool(decisive)
+            if value is None:
+                result = None
+        return result
+
+    return joined
+
+
+def _compared(node: Compared, left: Evaluator, right: Evaluator) -> Evaluator:
+    compare = _COMPARISONS[node.operator]
+    if isinstance(node.left, PresentValue) and isinstance(node.right, Constant):
+        # Fast path for the most common condition, an attribute compared with a number: three times faster.
+        name, constant = node.left.name, node.right.value
+        if type(constant) is int or type(constant) is float:
+
+            def number(attributes: Attributes, memory: Memory) -> bool | None:
+                value = attributes.get(name)
+                return compare(value, constant) if type(value) is float or type(value) is int else None
+
+            return number
+    ordered = node.operator not in ("==", "!=")
+
+    def compared(attributes: Attributes, memory: Memory) -> bool | None:
+        one, other = left(attributes, memory), right(attributes, memory)
+        if one is None or other is None:
+            return None
+        if type(one) is str or type(other) is str:
+            return compare(one, other) if type(one) is type(other) else None
+        if type(one) is bool or type(other) is bool:
+            return compare(one, other) if type(one) is type(other) and not ordered else None
+        return compare(one, other)
+
+    return compared
+
+
+def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Evaluator) -> Evaluator:
+    def arithmetic(attributes: Attributes, memory: Memory) -> Any:
+        one, other = left(attributes, memory), right(attributes, memory)
+        if (type(one) is not int and type(one) is not float) or (type(other) is not int and type(other) is not float):
+            return None
+        try:
+            result = calculate(one, other)
+        except (ZeroDivisionError, OverflowError):
+            return None
+        if type(result) is int:
+            return result if INTEGER_LOWEST <= result <= INTEGER_HIGHEST else float(result)
+        return result if result - result == 0 else None  # infinity and NaN become unknown
+
+    return arithmetic
+
+
+def _predicate(predicate: Predicate, context: Context) -> Callable[[Attributes], bool | None]:
+    """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or has an invalid
+    value.
+    """
+    if not names_of(predicate):
+        return partial(evaluate, predicate)
+
+    def holds(attributes: Attributes) -> bool | None:
+        try:
+            bound = bound_predicate(predicate, context)
+        except FilterError:
+            return None
+        return None if bound is None else evaluate(bound, attributes)
+
+    return holds
+
+
+def _distance(node: Distance, context: Context) -> Evaluator:
+    def degrees(written: float | ContextName) -> Any:
+        return context.get(written.name) if isinstance(written, ContextName) else written
+
+    def distance(attributes: Attributes, memory: Memory) -> float | None:
+        here: tuple[Any, Any] = attributes.get(node.latitude), attributes.get(node.longitude)
+        there = degrees(node.to_latitude), degrees(node.to_longitude)
+        return geo.metres_between(*here, *there) if _is_place(*here) and _is_place(*there) else None
+
+    return distance
+
+
+def _is_place(latitude: Any, longitude: Any) -> bool:
+    return type(latitude) in (int, float) and type(longitude) in (int, float) and geo.is_place(latitude, longitude)

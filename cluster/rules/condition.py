@@ -1,0 +1,204 @@
+"""The `when` rule, an alarm: emits a result when a condition starts to hold for a key, and another when it ends.
+
+Each key has this state machine:
+
+    OFF      -- `when` is true --> PENDING                       the condition has started, but is not reported yet
+    PENDING  -- `when` is false or `until` is true --> OFF       it did not hold for `lasting`
+    PENDING  -- `lasting` elapses --> ON, emits "entered"
+    ON       -- `until` is true --> ENDING
+    ENDING   -- `until` is false --> ON                          the end did not hold for `ended_for`
+    ENDING   -- `ended_for` elapses --> OFF, emits "left"
+
+`until` defaults to "`when` is false". An unknown result causes no transition. Values expire from windows over time, so
+a condition can start or end without a reading. It is then evaluated with the attributes of the key's newest reading.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from cluster.language.context import Context
+from cluster.language.tree import Scalar
+from cluster.rules.compiled import Attributes, RowMemory
+from cluster.rules.parsed import Query
+from cluster.rules.rows import (
+    ROW_SIZE,
+    Arrival,
+    ExpressionRule,
+    FoldLimits,
+    FoldRow,
+    RuleResult,
+    seconds_text,
+    size_of,
+)
+from cluster.rules.windows import NEVER, Accumulator
+
+OFF, PENDING, ON, ENDING = range(4)
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
+
+class ConditionRow(FoldRow, array_like=True, tag=10):
+    state: int = OFF
+    state_us: int = NEVER
+    """When the pending start or end of the alarm is due to be reported.
+
+    The options `lasting` and `ended_for` set the delay.
+    """
+    since_us: int = 0
+    """When the condition started."""
+    newest: Arrival | None = None
+    memory: list[Accumulator] = msgspec.field(default_factory=list)
+    ended_us: int = 0
+    """When the condition last ended. Before format 5, `since_us` held this time in the state ENDING."""
+
+
+class ConditionRule(ExpressionRule):
+    """Emits "entered" when a key's condition starts, and "left" when it ends."""
+
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+        assert query.when is not None
+        self._memory = RowMemory(query.when, query.until, limit=limits.parts, context=context)
+        self._when = self._memory.compile(query.when)
+        self._until = None if query.until is None else self._memory.compile(query.until)
+        self._lasting_us = query.lasting or 0
+        self._ended_for_us = query.ended_for or 0
+
+    def new(self, at_us: int) -> ConditionRow:
+        return ConditionRow(time_us=at_us, memory=self._memory.new())
+
+    def take(self, row: ConditionRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+        row.newest = arrival
+        if self._memory.used:
+            self._memory.expire(row.memory, at_us)
+            self._memory.add(row.memory, attributes, at_us)
+        return self._evaluate(row, attributes, at_us)
+
+    def fire(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
+        """Report the condition's start or end if its delay is over, then expire window values and re-evaluate."""
+        results = self._end_state(row, at_us)
+        if self._memory.next_us(row.memory) <= at_us:
+            assert row.newest is not None, "a window has values only after a reading"
+            self._memory.expire(row.memory, at_us)
+            attributes = _attributes(row.newest.payload)
+            # If both conditions hold, each expiring value would otherwise start or end the alarm again.
+            if row.state != OFF or self._until is None or self._until(attributes, row.memory) is not True:
+                return results + self._evaluate(row, attributes, at_us)
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+        return results
+
+    def adopt(self, row: ConditionRow, former: ConditionRule | None, *, needs_proof: bool) -> None:
+        """Evaluate the newest reading in a row of an earlier version of the rule (`carrying.py`).
+
+        Args:
+            former: That version, or None to discard the row's windows.
+            needs_proof: Whether the alarm ends unless `when` is true. An unknown result would keep it for ever.
+        """
+        memory, row.memory = row.memory, self._memory.new()
+        if row.newest is None:
+            return
+        attributes = _attributes(row.newest.payload)
+        self._memory.add(row.memory, attributes, row.time_us)
+        if former is not None:
+            self._memory.inherit(row.memory, former._memory, memory)
+        if needs_proof and self._when(attributes, row.memory) is not True:
+            row.state, row.state_us = OFF, NEVER
+        self._evaluate(row, attributes, row.time_us)
+
+    def _evaluate(self, row: ConditionRow, attributes: Attributes, at_us: int) -> list[RuleResult]:
+        results: list[RuleResult] = []
+        if row.state == OFF:
+            if self._when(attributes, row.memory) is True:
+                row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
+                results = self._end_state(row, at_us)
+        elif row.state == PENDING:
+            if self._when(attributes, row.memory) is False or (
+                self._until is not None and self._until(attributes, row.memory) is True
+            ):
+                row.state, row.state_us = OFF, NEVER
+        elif row.state == ON:
+            if self._is_over(attributes, row.memory):
+                row.state, row.state_us, row.ended_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
+                results = self._end_state(row, at_us)
+        elif self._is_over(attributes, row.memory) is False:
+            row.state, row.state_us = ON, NEVER
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
+        return results
+
+    def _is_over(self, attributes: Attributes, memory: list[Accumulator]) -> bool | None:
+        """Return whether the alarm's end condition holds, or None if that is unknown.
+
+        If `until` is unknown, a true `when` still shows that the alarm goes on.
+        """
+        over: bool | None = None if self._until is None else self._until(attributes, memory)
+        if over is not None:
+            return over
+        holds = self._when(attributes, memory)
+        return False if holds else True if holds is False and self._until is None else None
+
+    def evidence_us(self, row: ConditionRow, time_of: Callable[[Arrival], int]) -> int:
+        return -NEVER if row.state == OFF or row.newest is None else time_of(row.newest)
+
+    def add_to_windows(self, row: ConditionRow, attributes: dict[str, Any], at_us: int) -> None:
+        self._memory.add(row.memory, attributes, at_us)
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+
+    def is_urgent(self, row: ConditionRow | None, attributes: dict[str, Any]) -> bool:
+        if self._memory.used or self._lasting_us or self._ended_for_us:
+            return False
+        if row is None or row.state == OFF:
+            return self._when(attributes, []) is True
+        return self._is_over(attributes, []) is True
+
+    def _end_state(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
+        if row.state_us > at_us:
+            return []
+        entered = row.state == PENDING
+        row.state, row.state_us = (ON, NEVER) if entered else (OFF, NEVER)
+        self._memory.record_result(row.memory)
+        since_us = row.since_us if entered else row.ended_us or row.since_us
+        return [RuleResult("entered" if entered else "left", at_us, row.newest, since_us=since_us)]
+
+    def postpone(self, row: ConditionRow, by_us: int) -> bool:
+        """Extend the delay before the condition's start or end is reported. Window values still expire on time."""
+        if row.state_us == NEVER:
+            return False
+        row.state_us += by_us
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+        return True
+
+    def retire(self, row: ConditionRow, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
+        """Stop counting a device in `how_many`, and evaluate the condition without it."""
+        results = super().retire(row, device, at_us)
+        if results is None or row.newest is None:
+            return results
+        return results + self._evaluate(row, _attributes(row.newest.payload), at_us)
+
+    def is_empty(self, row: ConditionRow) -> bool:
+        return row.state == OFF and not self._memory.used
+
+    def is_evictable(self, row: ConditionRow) -> bool:
+        """Return whether the condition is off. A key with an active condition is never evicted for being idle."""
+        return row.state == OFF
+
+    def describe(self, row: ConditionRow, now_us: int) -> str:
+        since_us = row.ended_us if row.state == ENDING and row.ended_us else row.since_us
+        since, due = seconds_text(now_us - since_us), seconds_text(row.state_us - now_us)
+        return {
+            OFF: "its condition does not hold",
+            PENDING: f"its condition has held for {since}, and will be reported in {due} if it lasts",
+            ON: f"its condition has held for {since}, and was reported",
+            ENDING: f"its condition ended {since} ago, and will be reported in {due} unless it resumes",
+        }[row.state]
+
+    def size(self, row: ConditionRow) -> int:
+        return ROW_SIZE + size_of(row.newest) + self._memory.size(row.memory)
+
+    def current(self, row: ConditionRow) -> list[RuleResult]:
+        """Return an "entered" result if the key's condition is active."""
+        if row.state not in (ON, ENDING):
+            return []
+        return [RuleResult("entered", row.time_us, row.newest, since_us=row.since_us)]

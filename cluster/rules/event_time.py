@@ -1,0 +1,439 @@
+"""Runs a rule on the timestamps in its readings (`at`), with a separate clock for each key.
+
+A key's results depend only on that key's readings and on elapsed time. Its *watermark* is
+
+    the key's newest timestamp  -  `late`  +  the rule time since that timestamp arrived
+
+Timers fire, and buffered readings are processed in time order, when the watermark reaches them. The watermark is not
+monotonic: after a silence, a backfill takes it back to the backfilled readings. The key's processed time is monotonic.
+
+A long `late` would delay every alarm by as much. So an alarm does not wait for a key whose readings are evenly spaced:
+such a key has no gap that a late reading could fill.
+
+The hard case is a timestamp far from the expected one, which may be a backfill, a replay, one corrupt reading or a
+reset clock. Such a reading is skipped if it is too old or in the future. If the following readings agree with it and
+advance in real time, the device's clock has been set, and the key continues with a correction. docs/reference/
+event-time.md defines the behaviour.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Mapping
+from heapq import heapify, heappop, heappush
+from typing import Any
+
+import msgspec
+
+from cluster.helpers.timestamps import unambiguous_seconds_at
+from cluster.rules.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN, KeyClock
+from cluster.rules.keys import Key
+from cluster.rules.lexer import SECOND
+from cluster.rules.needs import SKEW_US, combines_devices, reach_us
+from cluster.rules.parsed import Query
+from cluster.rules.rows import Arrival, RuleResult, seconds_text, size_of
+from cluster.rules.skips import value_text
+from cluster.rules.table import LARGE_FILL, RowTable
+from cluster.rules.windows import NEVER
+
+FARTHEST_S = 10**10
+"""The largest distance from 1970 at which a timestamp is valid (317 years)."""
+LIVE_US = 86_400 * SECOND
+"""Readings that lag the broker's clock by more than this are treated as a replay of old data.
+
+A key whose time advances in real time counts as live despite the lag.
+"""
+LEAP_US = 2 * 366 * 86_400 * SECOND
+"""A timestamp that jumps by more than this is treated as corrupt.
+
+The jump is measured from the key's time. It is accepted if the broker's clock or the next reading supports it.
+"""
+CLOCK_SIZE, BUFFERED_SIZE = 500, 120
+"""Estimated memory in bytes of a key's clock, and of a reading's entry in the key's buffer."""
+
+Buffered = tuple[int, str, int, int, Arrival, bool]
+"""A buffered reading: its time, publisher, instance and sequence, the reading, and whether it has a usable value."""
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
+
+def timestamp_us(value: Any) -> int | None:
+    """Return an attribute's value as a time in microseconds since 1970, or None if it is not a valid time."""
+    is_seconds = (type(value) is int or type(value) is float) and 0 <= value < FARTHEST_S
+    seconds = value if is_seconds else unambiguous_seconds_at(value)
+    return round(seconds * SECOND) if seconds is not None and abs(seconds) < FARTHEST_S else None
+
+
+class EventTime:
+    """The clocks and reorder buffers of the keys of one rule with `at`."""
+
+    def __init__(self, query: Query, table: RowTable) -> None:
+        assert query.at is not None
+        self._attribute = query.at
+        self._table = table
+        self._rule = table.rule
+        self._late_us = query.late or 0
+        self._reach_us = reach_us(query)
+        self._is_ordered = query.ordered
+        self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock
+        self._is_stateless = query.rule == "only" and self._reach_us == NEVER
+        self._buffers = query.ordered or (self._late_us > 0 and not (self._is_periodic and self._reach_us))
+        self._watches_gaps = query.rule in ("when", "silent")
+        is_alarm = self._watches_gaps or query.rule == "only"
+        self._trusts_spacing = self._buffers and is_alarm and not query.ordered and not combines_devices(query)
+        self._grace_us = 0
+        """The time that devices have to reconnect after the latest outage."""
+        self.clocks: dict[Key, KeyClock] = {}
+        self._waiting: dict[Key, list[Buffered]] = {}
+        self._spare: OrderedDict[Key, None] = OrderedDict()
+        """The keys with no state except a clock, least recently used first. They are evicted when memory is short."""
+        self._inherited: list[tuple[int, Key]] = []
+        """A heap of (next timer, key) for the keys restored from the old storage format.
+
+        In that format all keys shared one clock, which these keys still follow.
+        """
+
+    # Readings ------------------------------------------------------------------------------------------------------
+
+    def take(
+        self, key: Key, arrival: Arrival, attributes: dict[str, Any], now_us: int, wall_us: int, *, is_usable: bool
+    ) -> list[RuleResult]:
+        """Process or buffer a reading that arrives at the rule time `now_us`, and return the results."""
+        own_us = timestamp_us(attributes.get(self._attribute))
+        clock = self.clocks.get(key)
+        if own_us is None:
+            self._table.skips.add("no_time", f"{value_text(self._attribute, attributes)}, but 'at' needs a time")
+            if clock is not None:
+                self._hear(key, clock, arrival, now_us)
+            return []
+        results = self._follow(key, own_us) if self._inherited and own_us < wall_us - LIVE_US else []
+        if self._spare:
+            self._spare.pop(key, None)
+            self._trim()
+        clock = self.clocks.get(key) or self.add(key, KeyClock(wall_us, now_us, ASSUMED))
+        at_us = self._place(clock, own_us, attributes, now_us, wall_us)
+        if at_us is None:
+            self._hear(key, clock, arrival, now_us)
+        else:
+            results += self._accept(key, clock, at_us, arrival, now_us, wall_us)
+            results += self._enter(key, clock, at_us, arrival, attributes, now_us, is_usable)
+        self._settle(key)
+        return results
+
+    def _place(self, clock: KeyClock, own_us: int, attributes: dict[str, Any], now_us: int, wall_us: int) -> int | None:
+        """Validate a reading's timestamp, and return it corrected for the device's clock error.
+
+        If the reading must be skipped, count it and return None.
+        """
+        # Most readings need no further checks: the clock is not corrected, and the timestamp is in order and not in the
+        # future.
+        is_usual = not clock.shift_us and clock.origin == OWN and clock.done_us <= own_us <= wall_us + SKEW_US
+        if is_usual and clock.newest_us <= own_us < clock.newest_us + LEAP_US:
+            clock.suspect = None
+            return own_us
+        expected_us = wall_us if clock.origin == ASSUMED else clock.expected_us(now_us) + clock.excused_us
+        at_us = clock.corrected_us(own_us, expected_us, wall_us) if clock.shift_us else own_us
+        is_future = at_us > max(wall_us, expected_us) + SKEW_US
+        # For a periodic report, a reading is too old only if its whole period has closed.
+        is_stale = (self._rule.period_end(at_us) - 1 if self._is_periodic else at_us) < clock.done_us
+        if is_future or (is_stale and not self._is_stateless):
+            # Only a timestamp in the future, or one that goes back, suggests that the device's clock was set. Any other
+            # stale reading has merely been delayed.
+            is_back = at_us <= clock.newest_us if self._is_periodic else at_us < clock.newest_us - self._late_us
+            # A repeated timestamp is usually a duplicate. It shows a stopped clock only if it is implausible in itself.
+            may_stand = is_future or own_us < max(EARLIEST_US, expected_us - LEAP_US)
+            if (is_future or is_back) and clock.confirms(own_us, now_us, may_stand=may_stand):
+                # The key adopts the device's new clock, and its own time continues without a jump.
+                clock.shift_us, clock.suspect = expected_us - own_us, None
+                return expected_us
+            if not (is_future or is_back) and self._trusts_spacing:
+                clock.note_spacing(at_us)
+            if is_future:
+                reason, problem = "future", f"{seconds_text(at_us - wall_us)} ahead of the broker's clock"
+            elif self._is_periodic:
+                reason, problem = "late", "in a period that has already closed; a longer 'late' keeps periods open"
+            elif clock.done_us - at_us > self._reach_us:
+                behind = seconds_text(clock.done_us - at_us)
+                reason, problem = "late", f"{behind} before a reading of its key that was already processed"
+            else:
+                # The reading is out of order, but recent enough for the rule to use it.
+                return at_us
+            self._table.skips.add(reason, f"{value_text(self._attribute, attributes)}, {problem}")
+            return None
+        # A jump of years that still ends in the past passes the test for the future. Accepting one corrupt timestamp
+        # would make all real readings late, so the next reading must confirm the jump.
+        is_leap = EARLIEST_US <= expected_us < at_us - LEAP_US and at_us < wall_us - LIVE_US
+        if is_leap and (clock.suspect is None or abs(own_us - clock.suspect[0]) > LEAP_US):
+            clock.suspect = own_us, now_us
+            self._table.skips.add("future", f"{value_text(self._attribute, attributes)}, years after its key's time")
+            return None
+        # This also ends a correction, if `corrected_us` found that the device's clock is right again.
+        clock.shift_us, clock.suspect = at_us - own_us, None
+        return at_us
+
+    def _accept(
+        self, key: Key, clock: KeyClock, at_us: int, arrival: Arrival, now_us: int, wall_us: int
+    ) -> list[RuleResult]:
+        """Advance the key's clock to a reading's time, and return any rule results that this triggers.
+
+        Results arise only when the key changes timeline: at an expected key's first reading, or when a device's clock
+        is set.
+        """
+        results: list[RuleResult] = []
+        if clock.origin == ASSUMED and (row := self._table.rows.get(key)) is not None:
+            # The key is listed in `expect`, and has been watched on the broker's clock until now.
+            results = [RuleResult("back", at_us, arrival, since_us=one.since_us) for one in self._rule.current(row)]
+            self._table.keyed(key, results)
+            self._table.remove(key)
+            self._table.keep(key, row := self._rule.new(at_us))
+            self._rule.expect(row)
+            clock.time_us = at_us
+        elif self._watches_gaps and clock.origin == OWN and (leap_us := at_us - clock.expected_us(now_us)) > JITTER_US:
+            was_set = clock.newest_us < EARLIEST_US <= at_us or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
+            if leap_us > self._late_us + JITTER_US and was_set:
+                results = self._advance(key, clock, clock.newest_us)
+                clock.gap = clock.newest_us, leap_us
+                if key in self._table.rows and self._rule.postpone(self._table.rows[key], leap_us):
+                    self._table.rewrite(key)
+        if self._trusts_spacing and clock.origin == OWN:
+            clock.note_spacing(at_us)
+        if clock.origin != OWN or at_us > clock.newest_us:
+            clock.advance(at_us, now_us)
+        elif at_us == clock.newest_us:
+            self._hear(key, clock, arrival, now_us)
+        return results
+
+    def _enter(
+        self,
+        key: Key,
+        clock: KeyClock,
+        at_us: int,
+        arrival: Arrival,
+        attributes: dict[str, Any],
+        now_us: int,
+        is_usable: bool,
+    ) -> list[RuleResult]:
+        """Buffer a reading until the watermark reaches it, or process it now."""
+        watermark_us = clock.newest_us - self._late_us
+        is_newest = at_us == clock.newest_us
+        has_stopped = is_newest and now_us - clock.arrived_us > self._late_us + SKEW_US
+        if has_stopped and not (self._is_periodic or self._is_stateless):
+            at_us = clock.expected_us(now_us)
+            watermark_us = at_us - self._late_us
+        results: list[RuleResult] = []
+        if not self._buffers or at_us < watermark_us:
+            results += self._apply(key, clock, at_us, arrival, attributes, at_us < watermark_us, is_usable)
+        else:
+            self.buffer(key, at_us, arrival, is_usable)
+            if not self._is_ordered and (
+                self._is_stateless
+                or (is_newest and (clock.is_complete(watermark_us) or self._is_urgent(key, attributes)))
+            ):
+                results += self._advance(key, clock, at_us)
+        results += self._advance(key, clock, watermark_us)
+        if key in self._waiting and self._table.buffer_overflows(self.buffered(key)):
+            results += self._table.report_overflow(key, arrival, at_us)
+            results += self._release(key, clock)
+        return results
+
+    def _is_urgent(self, key: Key, attributes: dict[str, Any]) -> bool:
+        return self._rule.is_urgent(self._table.rows.get(key), attributes)
+
+    def _apply(
+        self,
+        key: Key,
+        clock: KeyClock,
+        own_us: int,
+        arrival: Arrival,
+        attributes: dict[str, Any],
+        is_late: bool,
+        is_usable: bool,
+    ) -> list[RuleResult]:
+        at_us, fire_until_us = own_us, -NEVER
+        if not self._is_periodic:
+            if is_usable and own_us > clock.done_us:
+                clock.done_us = own_us if own_us <= clock.newest_us else max(clock.done_us, clock.newest_us)
+            if not self._is_stateless:
+                at_us = clock.time_us = own_us if own_us > clock.time_us else clock.time_us
+            fire_until_us = at_us
+            if clock.gap is not None:
+                fire_until_us = clock.fire_until_us(at_us)
+                if at_us >= sum(clock.gap):
+                    clock.gap = None
+        is_late = is_late or at_us > own_us
+        return self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
+
+    def _hear(self, key: Key, clock: KeyClock, arrival: Arrival, now_us: int) -> None:
+        """Treat a reading that does not advance its key's clock as a sign of life, which prevents a false "silent"."""
+        row = self._table.rows.get(key)
+        if row is None or not self._watches_gaps or now_us - clock.arrived_us < SECOND:
+            return
+        if self._rule.is_sign_of_life(_attributes(arrival.payload)) and self._rule.hear(row, clock.expected_us(now_us)):
+            self._table.rewrite(key)
+
+    # Time ----------------------------------------------------------------------------------------------------------
+
+    def due_us(self, key: Key) -> int:
+        """Return when the key's next timer or buffered reading is due by the rule's clock, or NEVER."""
+        clock = self.clocks.get(key)
+        next_us = NEVER if clock is None else self._next_us(key, clock)
+        if clock is None or next_us == NEVER:
+            return NEVER
+        return next_us + self._late_us - clock.newest_us + clock.arrived_us
+
+    def advance(self, key: Key, now_us: int) -> list[RuleResult]:
+        """Process an idle key's timers and buffered readings that are due at `now_us`.
+
+        `now_us` is in rule time.
+        """
+        return self.flush(key, self.clocks[key].expected_us(now_us) - self._late_us)
+
+    def flush(self, key: Key, until_us: int) -> list[RuleResult]:
+        """Process the key's buffered readings and timers up to the event time `until_us`."""
+        results = self._advance(key, self.clocks[key], until_us)
+        self._settle(key)
+        return results
+
+    def _next_us(self, key: Key, clock: KeyClock) -> int:
+        row, waiting = self._table.rows.get(key), self._waiting.get(key)
+        timer_us = NEVER if row is None else row.due_us
+        return timer_us if not waiting or timer_us <= clock.fire_until_us(waiting[0][0]) else waiting[0][0]
+
+    def _advance(self, key: Key, clock: KeyClock, until_us: int) -> list[RuleResult]:
+        """Process the key's buffered readings and timers up to `until_us`, in time order."""
+        results: list[RuleResult] = []
+        while (next_us := self._next_us(key, clock)) <= until_us:
+            if key in self._waiting and self._waiting[key][0][0] == next_us:
+                results += self._release(key, clock)
+            else:
+                clock.time_us = max(clock.time_us, next_us)
+                results += self._table.fire(key)
+        if self._is_periodic:
+            clock.done_us = max(clock.done_us, clock.time_us, min(until_us, clock.newest_us - self._late_us))
+        return results
+
+    def outage(self, length_us: int, wall_us: int, now_us: int, grace_us: int) -> None:
+        """Record a broker outage, so that the gap in readings is not blamed on the devices.
+
+        The outage began at `wall_us`. Only the keys that were live are excused, and get `grace_us` to reconnect.
+        """
+        self._grace_us = grace_us
+        for key, clock in self.clocks.items():
+            clock.arrived_us = min(clock.arrived_us, now_us)
+            is_live = clock.is_live or clock.excused_us or wall_us - clock.expected_us(now_us) < LIVE_US
+            if is_live and self._watches_gaps and clock.origin != ASSUMED:
+                clock.gap, clock.is_live = (clock.newest_us, clock.excused_us + length_us), False
+            if clock.excused_us or clock.origin == ASSUMED:
+                self._allow_for_reconnecting(key)
+            self._changed(key)
+
+    def _allow_for_reconnecting(self, key: Key) -> None:
+        """Postpone a key's silence timer. A buffered reading would reset the timer, so the buffer must empty first."""
+        row = self._table.rows.get(key)
+        if row is not None and key not in self._waiting and self._rule.postpone_silence(row, self._grace_us):
+            self._table.rewrite(key)
+
+    def _follow(self, key: Key, own_us: int) -> list[RuleResult]:
+        """Advance the keys restored from the old storage format to the time of a replayed reading.
+
+        In that format all keys shared one clock, so any reading advanced them all.
+        """
+        results: list[RuleResult] = []
+        while self._inherited and self._inherited[0][0] <= own_us - self._late_us:
+            next_us, other = heappop(self._inherited)
+            clock = self.clocks.get(other)
+            if clock is not None and clock.origin == INHERITED and other != key:
+                results += self._advance(other, clock, next_us)
+                heappush(self._inherited, (self._next_us(other, clock), other))
+                self._settle(other)
+        return results
+
+    def time_of(self, key: Key, now_us: int) -> int:
+        """Return the key's event time at the rule time `now_us`."""
+        clock = self.clocks.get(key)
+        return now_us if clock is None else clock.expected_us(now_us)
+
+    # Buffers and clocks --------------------------------------------------------------------------------------------
+
+    def buffer(self, key: Key, at_us: int, arrival: Arrival, is_usable: bool) -> None:
+        place = at_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, is_usable
+        heappush(self._waiting.setdefault(key, []), place)
+        self._table.charge(BUFFERED_SIZE + size_of(arrival))
+        if self._table.changes is not None:
+            self._table.changes.waiting[arrival] = at_us
+
+    def _release(self, key: Key, clock: KeyClock) -> list[RuleResult]:
+        at_us, _, _, _, arrival, is_usable = self._pop(key)
+        results = self._apply(key, clock, at_us, arrival, _attributes(arrival.payload), False, is_usable)
+        if clock.excused_us:
+            self._allow_for_reconnecting(key)
+        return results
+
+    def _pop(self, key: Key) -> Buffered:
+        waiting = self._waiting[key]
+        oldest = heappop(waiting)
+        if not waiting:
+            del self._waiting[key]
+        self._table.charge(-BUFFERED_SIZE - size_of(oldest[4]))
+        if self._table.changes is not None:
+            self._table.changes.waiting[oldest[4]] = None
+        return oldest
+
+    def buffered(self, key: Key) -> int:
+        """Return the number of a key's readings that wait for its watermark."""
+        return len(self._waiting.get(key, ()))
+
+    def waiting(self) -> Iterator[Buffered]:
+        """Yield the buffered readings of all keys."""
+        for waiting in self._waiting.values():
+            yield from waiting
+
+    def add(self, key: Key, clock: KeyClock) -> KeyClock:
+        self.clocks[key] = clock
+        self._table.charge(CLOCK_SIZE + len(key))
+        self._changed(key)
+        return clock
+
+    def remove(self, key: Key) -> None:
+        """Delete a key's clock and buffered readings, if it has any."""
+        while key in self._waiting:
+            self._pop(key)
+        if self.clocks.pop(key, None) is not None:
+            self._spare.pop(key, None)
+            self._table.charge(-CLOCK_SIZE - len(key))
+            self._changed(key)
+
+    def _settle(self, key: Key) -> None:
+        self._changed(key)
+        if key not in self._table.rows and key not in self._waiting:
+            self._spare[key] = None
+
+    def _trim(self) -> None:
+        while self._spare and (len(self._spare) >= self._table.limits.keys or self._table.budget.fill >= LARGE_FILL):
+            self.remove(next(iter(self._spare)))
+
+    def _changed(self, key: Key) -> None:
+        if self._table.changes is not None:
+            self._table.changes.clocks[key] = None
+
+    def resume(self, clocks: Mapping[Key, KeyClock]) -> None:
+        """Load stored clocks. The rows and buffered readings must be loaded already."""
+        for key, clock in clocks.items():
+            self.add(key, clock)
+            self._settle(key)
+        self._inherited = [(self._next_us(key, one), key) for key, one in clocks.items() if one.origin == INHERITED]
+        heapify(self._inherited)
+
+    def inherited_clocks(self, keys: Iterable[Key], watermark_us: int, now_us: int) -> dict[Key, KeyClock]:
+        """Create per-key clocks for state that was stored in the old format 1.
+
+        In that format, all keys shared the watermark `watermark_us`.
+        """
+        clocks = {}
+        for key in keys:
+            row = self._table.rows.get(key)
+            clock = clocks[key] = KeyClock(watermark_us + self._late_us, now_us, INHERITED)
+            if row is not None and not self._is_periodic:
+                clock.time_us = row.time_us
+                clock.newest_us = max(clock.newest_us, row.time_us)
+        return clocks

@@ -1,0 +1,211 @@
+"""What a rule needs from a reading: which attributes, of which types, and in which order of time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from cluster.language.context import Context, ContextName
+from cluster.language.fitting import Fit, Seen, misfits_of
+from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
+from cluster.language.tree import KindTest, Range, StringMatch, attributes_of
+from cluster.rules.compiled import RowMemory
+from cluster.rules.expression import (
+    Aggregate,
+    AnyOf,
+    Compared,
+    Constant,
+    Distance,
+    HowMany,
+    LastTold,
+    LastValue,
+    Negated,
+    Node,
+    NotTrue,
+    Placed,
+    PresentValue,
+    Selected,
+    Tested,
+    children,
+    is_stateful,
+    walk,
+)
+from cluster.rules.keys import AttributeKey, GridCell
+from cluster.rules.lexer import SECOND
+from cluster.rules.parsed import Query
+from cluster.rules.windows import NEVER
+
+VALUE = BOOL | NUMBER | STRING
+SKEW_US = 60 * SECOND
+"""The clock difference that is tolerated between the devices of one key, and between a device and the broker."""
+
+_KINDS: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: STRING}
+_UNORDERED = ("mean", "min", "max", "sum", "count")
+"""The aggregates whose value does not depend on the order of their readings."""
+
+
+def expressions_of(query: Query) -> list[Node]:
+    nodes = query.when, query.until, query.only, query.urgent, query.by, *(one.aggregate for one in query.show or ())
+    return [node for node in nodes if node is not None]
+
+
+def key_needs(query: Query) -> dict[str, int]:
+    """Return the attributes that `per` needs, each with the bitmask of the types that it accepts."""
+    needs: dict[str, int] = {}
+    for part in () if query.per is None else query.per.parts:
+        if isinstance(part, AttributeKey):
+            needs[part.name] = VALUE
+        elif isinstance(part, GridCell):
+            needs |= {part.latitude: NUMBER, part.longitude: NUMBER}
+    return needs
+
+
+def value_needs(query: Query) -> dict[str, int]:
+    """Return the attributes that the rule's expressions read, each with the bitmask of the types that they accept."""
+    needs = {name: VALUE for name in (query.distinct, query.latest) if name is not None}
+    for node in expressions_of(query):
+        for name, kinds in _reads(node, NUMBER if node is query.by else VALUE):
+            needs[name] = needs.get(name, 0) | kinds
+    return needs
+
+
+def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
+    """Yield the attributes that an expression reads. `kinds` are the types of value that its parent accepts."""
+    match node:
+        case PresentValue() | LastValue() | LastTold():
+            yield node.name, kinds
+            return
+        case Distance():
+            yield from ((node.latitude, NUMBER), (node.longitude, NUMBER))
+        case Placed(KindTest() as test):
+            yield test.attribute, ANY_KIND if test.kind == "missing" else VALUE
+        case Placed():
+            yield from ((name, NUMBER) for name in sorted(attributes_of(node.predicate)))
+        case HowMany():
+            yield node.name, VALUE
+        case Compared():
+            # A constant fixes the type of the other side. Without one, an equality or a comparison of plain values
+            # works for any type, and everything else is arithmetic.
+            constants = [_KINDS[type(one.value)] for one in (node.left, node.right) if isinstance(one, Constant)]
+            is_equality = node.operator in ("==", "!=")
+            is_plain = all(isinstance(one, PresentValue | LastValue | LastTold | ContextName) for one in children(node))
+            kinds = constants[0] if constants else VALUE if is_equality or is_plain else NUMBER
+        case Tested(_, KindTest() as test):
+            kinds = {"number": NUMBER, "string": STRING, "bool": BOOL}.get(test.kind, ANY_KIND)
+        case Tested(_, Range() as between):
+            kinds = _KINDS.get(type(between.low), VALUE)
+        case Tested():
+            kinds = STRING if isinstance(node.predicate, StringMatch) else VALUE
+        case Aggregate():
+            kinds = VALUE if node.function in ("count", "first", "last", "previous") else NUMBER
+        # `x where c` yields x, so it passes on the types that its parent accepts.
+        case Selected():
+            pass
+        case _:
+            kinds = NUMBER
+    for child in children(node):
+        yield from _reads(child, kinds)
+
+
+def unfit_name(needs: Mapping[str, int], attributes: Mapping[str, Any]) -> str | None:
+    """Return the first needed attribute that a reading lacks or has with another type."""
+    for name, kinds in needs.items():
+        if kinds != ANY_KIND and not kinds & _KINDS.get(type(attributes.get(name)), 0):
+            return name
+    return None
+
+
+def fit_with_rule(fit: Fit, query: Query, seen: Seen) -> Fit:
+    """Extend the check of a subscription's filter against observed readings to the attributes of its rule."""
+    required = key_needs(query) | ({} if query.at is None else {query.at: NUMBER | STRING})
+    values = value_needs(query)
+    misfits = misfits_of(values | required, seen)
+    unfit = {one.attribute for one in misfits}
+    has_alternatives = query.rule in ("show", "every") or any(
+        isinstance(node, AnyOf | NotTrue) for node in walk(*expressions_of(query))
+    )
+    is_usable = has_alternatives and not unfit & required.keys() and (query.rule == "every" or values.keys() - unfit)
+    known = {one.attribute for one in fit.misfits}
+    more = tuple(one for one in misfits if one.attribute not in known)
+    return Fit(fit.possible and bool(not unfit or is_usable), fit.misfits + more, fit.readings)
+
+
+class ValueCheck:
+    """Detects the readings that have no value which a rule can use, such as "unavailable" in place of a number."""
+
+    def __init__(self, query: Query, context: Context) -> None:
+        nodes = expressions_of(query)
+        uses_any = query.silent is not None or query.rule == "every"
+        uses_any = uses_any or any(isinstance(node, Aggregate) and node.operand is None for node in walk(*nodes))
+        self._needs = {} if uses_any else value_needs(query)
+        self._needs_all = query.rule == "top"
+        memory = RowMemory(limit=1, context=context)
+        is_memoryless = query.rule in ("when", "only") and not is_stateful(*nodes)
+        self._conditions = [memory.compile(node) for node in nodes] if is_memoryless else []
+
+    def unusable(self, attributes: Mapping[str, Any]) -> str | None:
+        """Return the name of a missing or mistyped attribute if the reading is of no use to the rule, else None."""
+        name = unfit_name(self._needs, attributes)
+        if name is None or self._needs_all:
+            return name
+        if self._conditions:
+            return name if all(condition(attributes, []) is None for condition in self._conditions) else None
+        fits_none = all(unfit_name({other: kinds}, attributes) for other, kinds in self._needs.items())
+        return name if fits_none else None
+
+
+def reach_us(query: Query) -> int:
+    """Return how late an out-of-order reading may be and still be used by the rule.
+
+    Lateness is measured from the key's newest reading. An old reading must not replace a newer state. But it still
+    belongs in a total or in a window, and where a key combines several devices, an old reading may be the newest one of
+    its device.
+    """
+    nodes = list(walk(*expressions_of(query)))
+    aggregates = [node for node in nodes if isinstance(node, Aggregate)]
+    if query.rule in ("every", "at_most"):
+        return NEVER
+    if any(node.function not in _UNORDERED and not isinstance(node.operand, Selected) for node in aggregates):
+        return 0
+    if query.rule in ("top", "show") and query.latest is None:
+        return query.within if isinstance(query.within, int) else NEVER
+    if query.rule == "only" and not is_stateful(query.only):
+        return NEVER
+    reaches = [node.span if isinstance(node.span, int) else SKEW_US for node in aggregates]
+    if _joins_devices(query):
+        reaches.append(SKEW_US)
+    return min(reaches, default=0)
+
+
+def _joins_devices(query: Query) -> bool:
+    nodes = list(walk(*expressions_of(query)))
+    joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(query)) > 1
+    return joins or query.latest is not None or any(isinstance(node, HowMany) for node in nodes)
+
+
+def combines_devices(query: Query) -> bool:
+    """Return whether the rule's text suggests that several devices send the readings of one key."""
+    parts = () if query.per is None else query.per.parts
+    if not parts or any(isinstance(part, GridCell) for part in parts):
+        return True
+    return _joins_devices(query) or any(isinstance(node, Selected) for node in walk(*expressions_of(query)))
+
+
+def alarms_on_absence(query: Query) -> bool:
+    """Return whether the alarm can be triggered by too few readings, as in `count(x, 5m) < 3`."""
+
+    def shrinks(node: Node) -> bool:
+        return any(
+            isinstance(one, Aggregate) and one.function in ("count", "sum", "increase") and isinstance(one.span, int)
+            for one in walk(node)
+        )
+
+    for node in walk(query.when):
+        if isinstance(node, Negated | NotTrue | Tested) and shrinks(node):
+            return True
+        if isinstance(node, Compared) and (
+            (node.operator not in (">", ">=") and shrinks(node.left))
+            or (node.operator not in ("<", "<=") and shrinks(node.right))
+        ):
+            return True
+    return False

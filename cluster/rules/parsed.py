@@ -1,0 +1,259 @@
+"""`Query`, the parsed form of a rule. In a subscription's text, the rule follows the filter and the word `then`.
+
+    rule   = "when" condition | "silent" time | "top" number "by" value ("asc" | "desc") | "at_most" number
+           | "every" span | "only" condition | "show" aggregate ["as" name] { "," aggregate ["as" name] }
+    option = "per" key | "within" span | "until" condition | "lasting" time | "ended_for" time | "silent" time
+           | "expect" "(" value { "," value } ")" | "expect" "box" "(" south "," west "," north "," east ")"
+           | "distinct" name | "latest" name | "urgent" condition | "every" span | "timezone" string
+           | "ordered" | "at" name | "late" time | "shared" | "lifetime" time ["opened_us" number]
+    span   = time | number ( "readings" | "months" | "years" )
+    time   = number [ "ms" | "s" | "m" | "h" | "d" | "w" ]    the default unit is seconds
+
+`lifetime` belongs to the subscription, and may also stand alone after `then`. The broker adds `opened_us`, the start of
+the lifetime, when it stores a durable subscription.
+
+`parser.py` builds a Query from text, and `keywords.py` from Python keyword arguments.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import msgspec
+
+from cluster.errors import FilterError
+from cluster.language.printer import literal_text, name_text
+from cluster.language.tree import Scalar
+from cluster.rules import expression
+from cluster.rules.expression import Aggregate, ConditionNode, PresentValue, ValueNode
+from cluster.rules.keys import GridCell, Key, Per, key_of_values
+from cluster.rules.printer import expression_text
+from cluster.rules.spans import Months, Readings, Span, fits_local_clock, length_of, span_text
+
+RULES = ("when", "silent", "top", "at_most", "every", "only", "show")
+OPTIONS = {
+    "when": ("until", "lasting", "ended_for", "silent", "expect", "per"),
+    "silent": ("expect", "per"),
+    "top": ("by", "within", "distinct", "latest", "per"),
+    "at_most": ("within", "timezone", "per"),
+    "every": ("timezone", "latest", "urgent"),
+    "only": ("per",),
+    "show": ("within", "every", "timezone", "per"),
+    "lifetime": (),
+}
+"""The options of each rule, in the order in which canonical text lists them."""
+COMMON_OPTIONS = ("ordered", "at", "late", "shared", "lifetime")
+NEEDED = {"when": ("per",), "silent": ("per",), "top": ("by", "within"), "at_most": ("within",)}
+MAX_TOP = 1000
+MAX_AT_MOST = 1_000_000
+MAX_EXPECTED = 10_000
+MAX_SHOWN = 16
+MAX_PANES = 10_000
+"""Maximum number of reporting periods (`every`) in the window (`within`) of an aggregating `show` rule."""
+
+
+class Shown(msgspec.Struct, frozen=True):
+    """One output of a `show` rule: an aggregate and its attribute name in the report."""
+
+    aggregate: Aggregate
+    name: str
+
+
+class ExpectedKeys(msgspec.Struct, frozen=True):
+    """An `expect` list: keys that are reported as silent even if they have never sent a reading."""
+
+    values: tuple[Scalar, ...]
+
+
+class ExpectedBox(msgspec.Struct, frozen=True):
+    """An `expect box(...)` clause: every grid cell that intersects the box is an expected key."""
+
+    south: float
+    west: float
+    north: float
+    east: float
+
+
+class Query(msgspec.Struct, frozen=True, kw_only=True):
+    """A parsed rule with its options. Durations are in microseconds.
+
+    Create one with `parse_query` or `query_of`, which validate it.
+    """
+
+    rule: str
+    """The rule type, one of RULES, or "lifetime" if there is no rule. The field with that name holds its argument."""
+    when: ConditionNode | None = None
+    until: ConditionNode | None = None
+    lasting: int | None = None
+    ended_for: int | None = None
+    silent: int | None = None
+    expect: ExpectedKeys | ExpectedBox | None = None
+    top: int | None = None
+    by: ValueNode | None = None
+    descending: bool = False
+    distinct: str | None = None
+    at_most: int | None = None
+    every: Span | None = None
+    latest: str | None = None
+    urgent: ConditionNode | None = None
+    only: ConditionNode | None = None
+    show: tuple[Shown, ...] | None = None
+    within: Span | None = None
+    timezone: str | None = None
+    per: Per | None = None
+    ordered: bool = False
+    at: str | None = None
+    late: int | None = None
+    shared: bool = False
+    lifetime: int | None = None
+    opened_us: int | None = None
+
+    @property
+    def text(self) -> str:
+        """The rule's canonical text, without the leading `then`."""
+        names = dict.fromkeys((self.rule, *OPTIONS[self.rule], *COMMON_OPTIONS))
+        return " ".join(filter(None, (_option_text(self, name) for name in names)))
+
+    @property
+    def waits_for_gateways(self) -> bool:
+        """Whether the rule is a report whose periods stay open for backlogs (`gateways.py`)."""
+        return self.late is not None and self.at is None
+
+    def __str__(self) -> str:
+        return self.text
+
+    def expected_keys(self) -> list[Key]:
+        """Return the encoded keys that the `expect` option says to watch for silence before their first reading."""
+        if isinstance(self.expect, ExpectedKeys):
+            return [key_of_values((value,)) for value in self.expect.values]
+        if isinstance(self.expect, ExpectedBox):
+            assert self.per is not None
+            cell = self.per.parts[0]
+            assert isinstance(cell, GridCell), "a box is of cells"
+            box = self.expect
+            cells = cell.cells(box.south, box.west, box.north, box.east)
+            return [key_of_values(one) for one in islice(cells, MAX_EXPECTED + 1)]
+        return []
+
+
+def checked(query: Query) -> Query:
+    """Validate the combination of options and return the query. Raises FilterError."""
+    rule = query.rule
+    if rule == "lifetime" and query != Query(rule=rule, lifetime=query.lifetime, opened_us=query.opened_us):
+        raise FilterError(f"only 'lifetime' can be used without a rule: one of {', '.join(RULES)}")
+    allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending", "opened_us")
+    for name in query.__struct_fields__[1:]:
+        if getattr(query, name) not in (None, False) and name not in allowed:
+            takes = ", ".join(OPTIONS[rule])
+            raise FilterError(f"{rule!r} takes no {name!r}; its options are {takes}")
+    for name in NEEDED.get(rule, ()):
+        if getattr(query, name) is None:
+            raise FilterError(_missing(rule, name))
+    if rule == "only" and query.per is None and expression.is_stateful(query.only):
+        raise FilterError(_missing("only' with last, told or an aggregate", "per"))
+    if query.by is not None and expression.is_stateful(query.by):
+        raise FilterError("'by' ranks a reading by itself, so it cannot use last, told, how_many or aggregates")
+    if query.distinct is not None and query.latest is not None:
+        raise FilterError("'distinct' ranks the best reading of each value and 'latest' the newest: choose one")
+    _check_spans(query)
+    if query.expect is not None:
+        _check_expected(query)
+    if query.show is not None:
+        _check_shown(query)
+    if query.late is not None and query.at is None:
+        if rule != "show" or not isinstance(query.every, int | Months) or query.ordered:
+            raise FilterError("'late' needs 'at', except in a 'show' rule with a time for 'every' and no 'ordered'")
+        if isinstance(query.every, int) and query.late > MAX_PANES * query.every:
+            raise FilterError(f"without 'at', 'late' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
+    return query
+
+
+def _missing(rule: str, option: str) -> str:
+    if option == "per":
+        return f"'{rule}' needs 'per': a grouping key (per station), or 'per all' for a single state"
+    return f"{rule!r} needs {option!r}"
+
+
+def _check_spans(query: Query) -> None:
+    period = query.within if query.rule == "at_most" else query.every
+    if isinstance(period, Readings) and query.rule != "show":
+        raise FilterError(f"the period of {query.rule!r} is a time; only 'top', 'show' and functions count readings")
+    if isinstance(query.within, Months) and period is None:
+        raise FilterError("a sliding window needs a fixed length, such as 30d, not months")
+    if query.timezone is None:
+        return
+    if period is None or isinstance(period, Readings):
+        raise FilterError("'timezone' sets where periods start, so it needs 'every' with a time")
+    if not fits_local_clock(period):
+        raise FilterError("with 'timezone', a period must divide an hour, be hours that divide a day, or be whole days")
+
+
+def _check_expected(query: Query) -> None:
+    parts = () if query.per is None else query.per.parts
+    if query.silent is None:
+        raise FilterError("'expect' lists the keys to watch for silence, so it needs 'silent'")
+    if isinstance(query.expect, ExpectedBox):
+        if len(parts) != 1 or not isinstance(parts[0], GridCell):
+            raise FilterError("'expect box(...)' needs 'per cell(...)'")
+        if len(query.expected_keys()) > MAX_EXPECTED:
+            raise FilterError(f"the box has more than {MAX_EXPECTED} cells", limit=MAX_EXPECTED)
+    elif len(parts) != 1 or isinstance(parts[0], GridCell):
+        raise FilterError("'expect' with values needs 'per' with one attribute or publisher()")
+
+
+def _check_shown(query: Query) -> None:
+    assert query.show is not None
+    names = [shown.name for shown in query.show]
+    twice = next((name for name in names if names.count(name) > 1), None)
+    if twice is not None:
+        raise FilterError(f"'show' has two values named {twice!r}: name one with 'as'")
+    if query.every is not None and query.within is not None:
+        periods, rest = divmod(length_of(query.within), length_of(query.every))
+        if rest or type(query.within) is not type(query.every):
+            raise FilterError("'within' must be a multiple of 'every'")
+        if periods > MAX_PANES:
+            raise FilterError(f"'within' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
+
+
+def shown_name(aggregate: Aggregate) -> str:
+    """Return the default attribute name of a `show` aggregate that has no `as`, such as `no2_mean` or `count`."""
+    if aggregate.operand is None:
+        return aggregate.function
+    if not isinstance(aggregate.operand, PresentValue):
+        text = expression_text(aggregate)
+        raise FilterError(f"{text} needs a name: {text} as NAME")
+    return f"{aggregate.operand.name}_{aggregate.function}"
+
+
+def _option_text(query: Query, name: str) -> str:
+    value = getattr(query, name)
+    if value is None or value is False:
+        return ""
+    if name in ("ordered", "shared"):
+        return name
+    if name == "by":
+        return f"by {expression_text(value)} {'desc' if query.descending else 'asc'}"
+    if name == "show":
+        return "show " + ", ".join(_shown_text(one) for one in value)
+    if name == "expect":
+        if isinstance(value, ExpectedBox):
+            return f"expect box({', '.join(literal_text(one) for one in msgspec.structs.astuple(value))})"
+        return f"expect ({', '.join(map(literal_text, value.values))})"
+    if name in ("top", "at_most"):
+        return f"{name} {value}"
+    if name in ("distinct", "latest", "at"):
+        return f"{name} {name_text(value)}"
+    if name == "per":
+        return f"per {value}"
+    if name == "timezone":
+        return f"timezone {literal_text(value)}"
+    if isinstance(value, Span):
+        return f"{name} {span_text(value)}"
+    return f"{name} {expression_text(value)}"
+
+
+def _shown_text(shown: Shown) -> str:
+    text = expression_text(shown.aggregate)
+    operand = shown.aggregate.operand
+    plain = operand is None or isinstance(operand, PresentValue)
+    return text if plain and shown.name == shown_name(shown.aggregate) else f"{text} as {name_text(shown.name)}"

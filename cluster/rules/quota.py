@@ -1,0 +1,53 @@
+"""The `at_most` rule: passes the first N readings per key in each period. `spans.py` defines the periods."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cluster.language.context import Context
+from cluster.rules.parsed import Query
+from cluster.rules.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
+from cluster.rules.spans import Calendar, Months
+from cluster.rules.windows import NEVER
+
+
+class QuotaRow(FoldRow, array_like=True, tag=14):
+    """The per-key state of an `at_most` rule. `given` counts the readings passed in the period ending at `due_us`."""
+
+    given: int = 0
+
+
+class QuotaRule(Rule):
+    """Rate-limits each key: emits a "reading" result until the period's quota is used up."""
+
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+        assert query.at_most is not None
+        assert isinstance(query.within, int | Months)
+        self._at_most, self._calendar = query.at_most, Calendar(query.within, query.timezone)
+
+    def new(self, at_us: int) -> QuotaRow:
+        return QuotaRow(time_us=at_us)
+
+    def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+        if row.due_us == NEVER:
+            row.given, row.due_us = 0, self._calendar.end_us(at_us)
+        if row.given == self._at_most:
+            return []
+        row.given += 1
+        return [RuleResult("reading", at_us, arrival)]
+
+    def fire(self, row: QuotaRow, at_us: int) -> list[RuleResult]:
+        row.given, row.due_us = 0, NEVER
+        return []
+
+    def is_empty(self, row: QuotaRow) -> bool:
+        """Return whether no reading was passed in the current period."""
+        return not row.given
+
+    def describe(self, row: QuotaRow, now_us: int) -> str:
+        return (
+            f"{row.given} of {self._at_most} delivered; the next period begins in {seconds_text(row.due_us - now_us)}"
+        )
+
+    def size(self, row: QuotaRow) -> int:
+        return ROW_SIZE

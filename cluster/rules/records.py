@@ -1,0 +1,156 @@
+"""Persists a rule's state as incremental records, so that a reading causes only a small write.
+
+A record is (key, part, bytes). The first byte of the key is the record type:
+
+    HEAD      the rule's text, clock and result count
+    ROW       part 0 is a snapshot of one key's state; parts 1, 2, ... log the inputs applied since
+    CLOCK     one key's event time, for a rule with `at`
+    TIMELINE  the timeline of one key with forwarded readings
+    WAITING   a reading in a reorder buffer
+
+A small row is rewritten on every change. For a large row, such as a window of 10,000 values, only the inputs (*steps*:
+readings and timers) are appended, and are replayed on load. A new snapshot is written when the log is as large as the
+row, so the records take at most twice the size of the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import msgspec
+
+from cluster.rules.clocks import KeyClock
+from cluster.rules.forwarded import Timeline
+from cluster.rules.keys import Key
+from cluster.rules.rows import Arrival
+from cluster.rules.running import Fold
+from cluster.rules.saved_state import FORMAT, FoldState
+from cluster.rules.table import AnyRow, FoldChanges, RowStep
+
+HEAD, ROW, CLOCK, TIMELINE, WAITING = b"h", b"r", b"t", b"u", b"w"
+SMALL_ROW_BYTES = 512
+"""A key's state up to this size is always rewritten as a whole, without a log of inputs."""
+MAX_STEPS = 1000
+"""Maximum number of readings and timers logged after a snapshot of a key's state. This bounds the replay time."""
+
+FoldRecord = tuple[bytes, int, bytes]
+
+_encode = msgspec.msgpack.Encoder().encode
+_head = msgspec.msgpack.Decoder(FoldState).decode
+_row = msgspec.msgpack.Decoder(AnyRow).decode
+_clock = msgspec.msgpack.Decoder(KeyClock).decode
+_timeline = msgspec.msgpack.Decoder(Timeline).decode
+_steps = msgspec.msgpack.Decoder(list[RowStep]).decode
+_waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
+
+
+@dataclass(slots=True)
+class _LargeRow:
+    """Tracks the change log of a key whose state is too large to rewrite on every change.
+
+    The log follows a snapshot. This holds the space left in the log, and the number of its last record.
+    """
+
+    bytes_left: int
+    steps_left: int = MAX_STEPS
+    part: int = 0
+
+
+class FoldRecorder:
+    """Converts the changes to a rule's state into storage records. Initially the whole state counts as changed."""
+
+    def __init__(self, fold: Fold) -> None:
+        self._fold = fold
+        waiting: dict[Arrival, int | None] = {one: at for at, one in fold.waiting()}
+        self._changes = fold.table.changes = FoldChanges(
+            dict.fromkeys(fold.rows), waiting, dict.fromkeys(fold.clocks), dict.fromkeys(fold.timelines)
+        )
+        self._large: dict[Key, _LargeRow] = {}
+        self._head = b""
+
+    def read(self, records: Iterable[FoldRecord]) -> None:
+        """Restore the rule's state from records that are sorted by key and part.
+
+        Raises:
+            ValueError: The records are corrupt, belong to a different rule, or have an unknown format.
+        """
+        state = None
+        steps: dict[Key, list[RowStep]] = {}
+        for key, part, data in records:
+            kind, name = key[:1], key[1:]
+            if kind == HEAD:
+                state = _head(data)
+            elif state is None:
+                raise ValueError("a fold's rows without its head")
+            elif kind == WAITING:
+                state.waiting.append(_waiting(data))
+            elif kind == CLOCK:
+                state.clocks[name] = _clock(data)
+            elif kind == TIMELINE:
+                state.timelines[name] = _timeline(data)
+            elif part:
+                steps.setdefault(name, []).extend(_steps(data))
+            else:
+                state.rows[name] = _row(data)
+        if state is None or not steps.keys() <= state.rows.keys():
+            raise ValueError("a record of the fold is missing")
+        self._fold.resume(state, steps)
+        self._changes.rows.clear()
+        if state.format == FORMAT:
+            self._changes.clocks.clear()
+            self._changes.timelines.clear()
+            self._changes.waiting.clear()
+        self._large = {name: _LargeRow(0, part=1) for name in steps}
+        self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
+
+    def drop_steps(self) -> None:
+        """Force a new snapshot of each key that has a log, because a setting that affects log replay has changed."""
+        self._changes.rows.update(dict.fromkeys(self._large))
+
+    def take(self) -> tuple[list[bytes], list[FoldRecord]]:
+        """Return the changes since the last call: the keys whose records to delete first, and the records to write."""
+        removed: list[bytes] = []
+        records: list[FoldRecord] = []
+        head = _encode(self._fold.head())
+        if head != self._head:
+            self._head = head
+            records.append((HEAD, 0, head))
+        rows, changes = self._fold.rows, self._changes
+        for key, steps in changes.rows.items():
+            large = self._large.pop(key, None)
+            if large is not None and steps is not None:
+                data = _encode(steps)
+                large.bytes_left -= len(data)
+                large.steps_left -= len(steps)
+                if large.bytes_left > 0 and large.steps_left >= 0:
+                    large.part += 1
+                    self._large[key] = large
+                    records.append((ROW + key, large.part, data))
+                    continue
+            row = rows.get(key)
+            if row is None or (large is not None and large.part):
+                removed.append(ROW + key)
+            if row is not None:
+                data = _encode(row)
+                records.append((ROW + key, 0, data))
+                if len(data) > SMALL_ROW_BYTES:
+                    self._large[key] = _LargeRow(len(data))
+        if changes.clocks or changes.timelines:
+            kind, times = (CLOCK, self._fold.clocks) if changes.clocks else (TIMELINE, self._fold.timelines)
+            for key in changes.clocks or changes.timelines:  # only a rule with `at` has clocks, and it has no timelines
+                if key in times:
+                    records.append((kind + key, 0, _encode(times[key])))
+                else:
+                    removed.append(kind + key)
+        for arrival, own_us in changes.waiting.items():
+            key = WAITING + _encode((arrival.time_us, arrival.publisher, arrival.instance, arrival.sequence))
+            if own_us is None:
+                removed.append(key)
+            else:
+                records.append((key, 0, _encode((own_us, arrival))))
+        changes.rows.clear()
+        changes.waiting.clear()
+        changes.clocks.clear()
+        changes.timelines.clear()
+        return removed, records

@@ -1,0 +1,224 @@
+"""The `show` rule: emits aggregates instead of readings, once per period (`every`) or on each reading.
+
+`spans.py` defines the periods. Each period has a *pane* of partial aggregates, and a report merges the panes of
+[end - within, end). Readings are assigned by their timestamp; a reading whose period was already reported counts in the
+oldest open period. Empty windows are not reported. With `every N readings`, a period ends with its Nth reading.
+
+A counter's step between two readings belongs to the period of the later reading, so the increases of consecutive
+periods add up to the total.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from cluster.language.context import Context
+from cluster.rules.compiled import RowMemory, accepted
+from cluster.rules.expression import Aggregate
+from cluster.rules.parsed import Query
+from cluster.rules.rows import ROW_SIZE, Arrival, ExpressionRule, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
+from cluster.rules.spans import Calendar, Months, Readings, length_of
+from cluster.rules.summary import Pane, summary_in
+from cluster.rules.windows import NEVER, Accumulator, Endpoints, Number, Tally, size_of_value
+from cluster.wire.reserved import SUMMARY
+
+BY_TIME = ("first", "last", "increase")
+"""The aggregates that depend on the order of the readings."""
+PANE_SIZE = 180
+"""Estimated memory in bytes of a pane without its aggregates."""
+
+
+class ReportRow(FoldRow, array_like=True, tag=17):
+    """The per-key state of a `show` rule, which reports aggregates periodically. Periods are numbered from 1970."""
+
+    panes: dict[int, Pane] = msgspec.field(default_factory=dict)
+    """The partial aggregates of each period."""
+    reported: int = 0
+    """The first period that has not been reported yet."""
+    counters: dict[int, Number] = msgspec.field(default_factory=dict)
+    """The baseline for each `increase` aggregate: the counter's last value before the stored periods.
+
+    The index is the aggregate's position in the report.
+    """
+    readings: int = 0
+    """With `every N readings`: the number of readings so far."""
+    text_size: int = 0
+    """The extra bytes needed for the longest string that `first` or `last` has stored, compared with a number."""
+
+
+class ReportRule(Rule):
+    """Emits a "report" with the window's aggregates at the end of each period."""
+
+    by_clock = True
+
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+        assert query.show is not None
+        assert query.every is not None
+        self._length = length_of(query.every)
+        self._calendar = None if isinstance(query.every, Readings) else Calendar(query.every, query.timezone)
+        self._reports_start = query.timezone is not None or isinstance(query.every, Months)
+        self._panes = length_of(query.within or query.every) // self._length
+        memory = RowMemory(limit=limits.parts, context=context)
+        self._shown = [
+            (
+                one.name,
+                one.aggregate.function,
+                None if one.aggregate.operand is None else memory.compile(one.aggregate.operand),
+            )
+            for one in query.show
+        ]
+        self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
+        self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)
+        self._has_counters = any(function == "increase" for _, function, _ in self._shown)
+
+    def new(self, at_us: int) -> ReportRow:
+        return ReportRow(time_us=at_us, reported=0)
+
+    def new_pane(self) -> Pane:
+        return [Endpoints() if function in BY_TIME else Tally() for _, function, _ in self._shown]
+
+    def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+        """Add a reading to the partial aggregates of its period."""
+        calendar = self._calendar
+        own = row.readings // self._length if calendar is None else calendar.period(at_us)
+        period = max(own, row.reported)
+        pane = row.panes.get(period)
+        if pane is None:
+            pane = row.panes[period] = self.new_pane()
+            if calendar is not None:
+                row.due_us = min(row.due_us, calendar.start_us(period + 1))
+        if SUMMARY in attributes and self._merge(row, pane, attributes, at_us):
+            return []
+        for partial, (_, function, operand) in zip(pane, self._shown, strict=True):
+            value = accepted(function, 1 if operand is None else operand(attributes, []))
+            if value is None:
+                continue
+            if isinstance(partial, Tally):
+                partial.add(value)
+            elif own == period:  # a counter's value from a reported period would look like a reset
+                partial.add(value, at_us)
+                if type(value) is str:
+                    row.text_size = max(row.text_size, size_of_value(value) - size_of_value(0))
+        if calendar is not None:
+            return []
+        row.readings += 1
+        return [] if row.readings % self._length else [self._report(row, period + 1, at_us)]
+
+    def _merge(self, row: ReportRow, pane: Pane, attributes: dict[str, Any], at_us: int) -> bool:
+        """Add a gateway's summary to a pane. Return False for a reading, or for aggregates of another rule."""
+        summary = summary_in(attributes)
+        if summary is None or list(map(type, summary.pane)) != list(map(type, pane)):
+            return False
+        summary.shift(at_us)
+        for total, partial in zip(pane, summary.pane, strict=True):
+            if isinstance(total, Tally):
+                total.join(partial)  # type: ignore[arg-type]
+            else:
+                total.merge(partial)  # type: ignore[arg-type]
+                longest = max(size_of_value(total.first), size_of_value(total.last))
+                row.text_size = max(row.text_size, longest - size_of_value(0))
+        return True
+
+    def inputs(self, attributes: dict[str, Any]) -> list[Any]:
+        """Return the value that a reading adds to each aggregate, or None where it adds nothing."""
+        return [accepted(function, 1 if one is None else one(attributes, [])) for _, function, one in self._shown]
+
+    def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
+        """Close a period, and emit the aggregates of the window that ends with it."""
+        assert self._calendar is not None, "a period of N readings has no timer"
+        # Not the period that contains `at_us`, because a clock change can skip a whole period.
+        end = max(min(row.panes), row.reported) + 1
+        report = self._report(row, end, at_us)
+        if self._reports_start:
+            report.since_us = self._calendar.start_us(end - self._panes)
+        row.due_us = self._calendar.start_us(max(min(row.panes), end) + 1) if row.panes else NEVER
+        return [report]
+
+    def _report(self, row: ReportRow, end: int, at_us: int) -> RuleResult:
+        """Build the report for the window that ends just before period `end`.
+
+        The panes that no later window includes are dropped.
+        """
+        row.reported = end
+        begin = end - self._panes
+        joined = self.new_pane()
+        for place, value in row.counters.items():
+            joined[place] = Endpoints(first=value, last=value)
+        for period in sorted(row.panes):
+            if period >= end:
+                break
+            pane = row.panes[period] if period > begin else self._drop(row, period)
+            if period >= begin:
+                for total, partial in zip(joined, pane, strict=True):
+                    total.join(partial)  # type: ignore[arg-type]
+        values = {name: total.result(function) for total, (name, function, _) in zip(joined, self._shown, strict=True)}
+        return RuleResult("report", at_us, values=values)
+
+    def _drop(self, row: ReportRow, period: int) -> Pane:
+        """Remove and return one period's partial aggregates.
+
+        Each counter's last value is kept as the baseline for `increase`.
+        """
+        pane = row.panes.pop(period)
+        for place, (partial, (_, function, _)) in enumerate(zip(pane, self._shown, strict=True)):
+            if function == "increase" and isinstance(partial, Endpoints) and isinstance(partial.last, int | float):
+                row.counters[place] = partial.last
+        return pane
+
+    def period_end(self, at_us: int) -> int:
+        return NEVER if self._calendar is None else self._calendar.end_us(at_us)
+
+    def is_empty(self, row: ReportRow) -> bool:
+        return not row.panes and not row.counters
+
+    def retention_us(self, row: ReportRow) -> int:
+        return NEVER if self._has_counters or self._calendar is None else 0
+
+    def describe(self, row: ReportRow, now_us: int) -> str:
+        if self._calendar is None:
+            return f"it is counted, and the next report comes in {self._length - row.readings % self._length} readings"
+        return f"it is counted, and the next report comes in {seconds_text(row.due_us - now_us)}"
+
+    def size(self, row: ReportRow) -> int:
+        """Estimate the memory used by the key's state, in bytes."""
+        pane_size = self._pane_size + row.text_size * self._texts
+        return ROW_SIZE + (500 if row.counters else 280) + pane_size * len(row.panes)
+
+
+class RunningReportRow(FoldRow, array_like=True, tag=18):
+    """The per-key state of a `show` rule without `every`: its running aggregates."""
+
+    memory: list[Accumulator] = msgspec.field(default_factory=list)
+
+
+class RunningReportRule(ExpressionRule):
+    """Emits a "report" with the updated aggregates after each reading."""
+
+    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+        assert query.show is not None
+        assert not isinstance(query.within, Months)
+        nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, query.within) for one in query.show]
+        self._memory = RowMemory(*nodes, limit=limits.parts, context=context)
+        self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]
+
+    def new(self, at_us: int) -> RunningReportRow:
+        return RunningReportRow(time_us=at_us, memory=self._memory.new())
+
+    def take(self, row: RunningReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+        self._memory.expire(row.memory, at_us)
+        self._memory.add(row.memory, attributes, at_us)
+        return [
+            RuleResult("report", at_us, values={name: value(attributes, row.memory) for name, value in self._shown})
+        ]
+
+    def is_empty(self, row: RunningReportRow) -> bool:
+        """Return False, so that the key's state is kept: its aggregates include at least one reading."""
+        return False
+
+    def describe(self, row: RunningReportRow, now_us: int) -> str:
+        return "each reading triggers a report of the aggregates so far"
+
+    def size(self, row: RunningReportRow) -> int:
+        return ROW_SIZE + self._memory.size(row.memory)

@@ -1,0 +1,75 @@
+"""The stored form of a rule's state, and the replay of the inputs that were logged after it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from cluster.errors import RefusedError
+from cluster.rules.clocks import KeyClock
+from cluster.rules.forwarded import NO_OUTAGES, Timeline
+from cluster.rules.gateways import GatewayProgress
+from cluster.rules.keys import Key
+from cluster.rules.outages import Outages
+from cluster.rules.rows import Arrival, Rule
+from cluster.rules.table import AnyRow, RowStep
+
+FORMAT = 5
+"""The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
+latest outage, format 3 no timelines, and format 4 no gateways.
+"""
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any])
+
+
+class FoldState(msgspec.Struct, array_like=True):
+    format: int
+    query: str
+    told: int
+    """Number of results emitted so far."""
+    clock_us: int
+    is_full: bool
+    rows: dict[Key, AnyRow]
+    waiting: list[tuple[int, Arrival]]
+    pause: tuple[int, int] = (0, 0)
+    """Start and end of the most recent outage, during which no reading could reach the rule; see `Fold.pause`."""
+    parts: int = 0
+    skew_us: int = 0
+    """Wall-clock time minus rule time."""
+    clocks: dict[Key, KeyClock] = {}
+    """The event time of each key, for a rule with `at`."""
+    earlier_pauses: list[tuple[int, int]] = []
+    """The outages before `pause`, oldest first."""
+    timelines: dict[Key, Timeline] = {}
+    """The keys with forwarded readings, for a rule without `at`."""
+    gateways: dict[str, GatewayProgress] = {}
+    closed_us: int = 0
+    """For a report that waits for these gateways: the end of the latest period that was reported."""
+
+    @property
+    def outages(self) -> Outages:
+        return Outages([*self.earlier_pauses, self.pause])
+
+
+decode_state = msgspec.msgpack.Decoder(FoldState).decode
+
+
+def replay_steps(rule: Rule, outages: Outages, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
+    """Rebuild the keys' state by replaying their logged readings and timers.
+
+    `rule` must have the limits that applied originally. The results were already emitted, and are dropped.
+    """
+    try:
+        for key, taken in steps.items():
+            row = found.rows[key]
+            rule.set_outages(NO_OUTAGES if key in found.timelines else outages)
+            for at_us, arrival in taken:
+                row.time_us = max(row.time_us, at_us)
+                if arrival is None:
+                    rule.fire(row, at_us)
+                else:
+                    rule.take(row, arrival, _attributes.decode(arrival.payload), at_us)
+    except RefusedError as error:
+        raise ValueError("the steps do not fit their row") from error

@@ -1,0 +1,87 @@
+"""Decides what an alarm does with a message that is not a reading, such as a will or a command (`cluster/payloads/device_messages.py`).
+
+Such a message often has its device's key, so a filter like `exists station` matches it by accident. The alarm uses it
+only if the subscription asks for it: `when` by reading one of its attributes, and `silent` by naming its side topic.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from cluster.language import tree
+from cluster.payloads.device_messages import READING, message_kind
+from cluster.payloads.presets import SIDE_TOPICS, STANDARD_TOPICS
+from cluster.rules.hints import filter_tree, sought_texts
+from cluster.rules.keys import Key
+from cluster.rules.lexer import SECOND
+from cluster.rules.needs import alarms_on_absence, key_needs, reach_us, unfit_name, value_needs
+from cluster.rules.parsed import Query
+
+TOPIC_CHARACTERS = 256
+"""Longer texts in a filter are not compared with the side topics, some of whose patterns take quadratic time."""
+FIRST_READING_US = 600 * SECOND
+"""A device that has come online should send a reading within this time, or within a shorter `silent`."""
+SAMPLED_KEYS = 16
+"""One heartbeat is enough for a warning, so only this many keys without a reading are tracked."""
+
+
+class SideMessages:
+    """The wills and messages on side topics that one subscription asks for."""
+
+    def __init__(self, query: Query) -> None:
+        keys = key_needs(query)
+        self._needs = {name: kinds for name, kinds in value_needs(query).items() if name not in keys}
+        self._counts_all = query.when is not None and not self._needs and not alarms_on_absence(query)
+        self._timeout_us = query.silent or ((reach_us(query) or FIRST_READING_US) if alarms_on_absence(query) else 0)
+        self._first_seen_us: dict[Key, int] = {}
+        self.set_filter("true")
+
+    def set_filter(self, filter: str) -> None:
+        self._filter = filter
+        self._named: set[str] | None = None  # most rules never get such a message, so the filter is parsed on demand
+
+    def is_sign_of_life(self, attributes: Mapping[str, Any]) -> bool:
+        """Return whether a message ends silence. A will or an offline message never does."""
+        kind = message_kind(attributes)
+        if kind == READING:
+            return True
+        if self._named is None:
+            self._named = _named_kinds(filter_tree(self._filter))
+        return kind != "offline" and kind in self._named
+
+    def is_ignored_heartbeat(self, key: Key, attributes: Mapping[str, Any], now_us: int) -> bool:
+        """Record a message of a key that has had no reading, and return whether the key keeps sending only these."""
+        if not self._timeout_us or message_kind(attributes) not in ("online", "response"):
+            return False
+        seen = self._first_seen_us
+        if len(seen) >= SAMPLED_KEYS and key not in seen:
+            if now_us - seen[oldest := next(iter(seen))] < 2 * self._timeout_us:
+                return False
+            del seen[oldest]
+        is_overdue = now_us - seen.setdefault(key, now_us) >= min(self._timeout_us, FIRST_READING_US)
+        return is_overdue and not self.is_sign_of_life(attributes)
+
+    def is_used(self, attributes: Mapping[str, Any]) -> bool:
+        """Return whether `when` or `silent` uses a message."""
+        if self._counts_all or self.is_sign_of_life(attributes):
+            return True
+        return any(name in attributes and not unfit_name({name: one}, attributes) for name, one in self._needs.items())
+
+
+def _named_kinds(filter: tree.Tree) -> set[str]:
+    """Return the kinds of message whose side topics a filter names, except where it excludes them."""
+    negations = (node for node, _ in tree.walk(filter) if isinstance(node, tree.Not | tree.IsNotTrue))
+    excluded = {text for node in negations for _, text in sought_texts(node, "topic", with_patterns=True)}
+    topics = {
+        # A typical last level replaces an open end, so that `stat/#` and `zigbee2mqtt/bridge/#` are recognised.
+        re.sub(r"/[+#]?$", last, text)
+        for node, text in sought_texts(filter, "topic", with_patterns=True)
+        if text not in excluded and getattr(node, "operator", "") != "!=" and len(text) <= TOPIC_CHARACTERS
+        for last in ("/RESULT", "/state")
+    }
+    sides = [side for preset in SIDE_TOPICS.values() for side in preset]
+    kinds = {kind for kind, pattern, _ in sides if any(map(re.compile(pattern).search, topics))}
+    kinds |= {str(found.lastgroup) for one in topics if (found := re.search(STANDARD_TOPICS, one))}
+    return {"online" if kind == "availability" else kind for kind in kinds}

@@ -1,0 +1,87 @@
+"""Runs a rule on recorded readings without a cluster, on the readings' own times (`kittiwake check --against`).
+
+A rule without `at` receives each reading as if it had been published at its recorded time. A rule with `at` receives
+the readings as a fast replay would send them. At the end of the recording, open periods are reported, and the other
+timers fire only if they were due while the recording lasted.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from cluster.language.context import Context
+from cluster.rules.keys import Key
+from cluster.rules.parsed import Query
+from cluster.rules.rows import Arrival, FoldBudget, FoldLimits, RuleResult
+from cluster.rules.running import Fold
+from cluster.rules.windows import NEVER
+
+PUBLISHER = "file"
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Trial:
+    """One run of a rule over a recording.
+
+    Args:
+        since_us: The time of the first recorded reading or, for a rule with `at`, the present time.
+    """
+
+    def __init__(self, query: Query, since_us: int, limits: FoldLimits, budget: FoldBudget, context: Context) -> None:
+        self.fold = Fold(query, since_us, limits, budget, context)
+        if self.fold.gateways is not None:
+            self.fold.gateways.live_us = NEVER
+        self._now_us = since_us
+        self._sequence = 0
+        self._elapsed_us = 0
+        """How much event time has passed since the recording began.
+
+        It is used only for a rule with `at`, and is measured by the keys' clocks regardless of their offsets.
+        """
+        self._latest: dict[Key, tuple[int, int]] = {}
+        """For each key: (its newest timestamp, the recording's elapsed time at that reading).
+
+        It is used only for a rule with `at`.
+        """
+
+    def wait_until(self, time_us: int) -> list[RuleResult]:
+        """Advance the simulated clock to `time_us`, and return the results that become due.
+
+        Use this only for a rule without `at`.
+        """
+        self._now_us = max(self._now_us, time_us)
+        return self.fold.advance(self._now_us) if self.fold.due_us <= self._now_us else []
+
+    def take(self, attributes: dict[str, Any]) -> list[RuleResult]:
+        """Give the rule a reading that matches the filter. Raises RefusedError like `Fold.take`."""
+        self._sequence += 1
+        arrival = Arrival(PUBLISHER, 1, self._sequence, self._now_us, _encode(attributes))
+        results = self.fold.take(arrival, attributes, self._now_us)
+        key = self.fold.last_key
+        if key is not None and self.fold.skips.latest is None and key in self.fold.clocks:
+            newest_us = self.fold.clocks[key].newest_us
+            before_us, elapsed_us = self._latest.get(key, (newest_us, self._elapsed_us))
+            self._elapsed_us = max(self._elapsed_us, elapsed_us + newest_us - before_us)
+            self._latest[key] = newest_us, self._elapsed_us
+        return results
+
+    def finish(self) -> list[RuleResult]:
+        """Return the results that are still due at the end of the recording."""
+        fold = self.fold
+        has_periods = fold.query.every is not None
+        if fold.query.at is None:
+            for name in fold.gateways.known if fold.gateways else ():
+                fold.confirm(name, NEVER)
+            return fold.finish(NEVER // 2 if has_periods else self._now_us)
+        last_us = max((newest_us for newest_us, _ in self._latest.values()), default=0)
+        results: list[RuleResult] = []
+        for key, clock in list(fold.clocks.items()):
+            if key in self._latest:
+                until_us = min(last_us, clock.newest_us + self._elapsed_us - self._latest[key][1])
+            else:
+                until_us = clock.newest_us + self._elapsed_us  # listed in `expect`, or without a usable reading
+            results += fold.flush(key, NEVER // 2 if has_periods else max(until_us, clock.newest_us))
+        return results

@@ -1,0 +1,129 @@
+"""Rule state migrates with a non-durable client when its connection point is removed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from cluster.connection_point import channel
+from cluster.messages import EXIT_POINT, Acknowledge, FoldsTaken, HandFolds, Peer
+from cluster.testing import LocalCluster
+from cluster.wire import frames
+from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, publish
+from tests.support.cluster.faults import (
+    crash_slice,
+    gauge,
+    machine_of,
+)
+from tests.support.cluster.peer import relayed
+from tests.support.conversation import simulated
+from tests.support.waiting import until
+from tests.unit.connection_point.durable.rules_support import SUM, TWO, totals
+from tests.unit.connection_point.rules.rules_support import KNOWING, edge_with
+
+
+@asynccontextmanager
+async def summing(config=TWO, initial="valid"):
+    """Yield a cluster, a publisher and a sum subscription on the connection point to be removed.
+
+    The sum covers a retained 1 and a live 2; `initial="none"` excludes the retained value.
+    """
+    async with (
+        LocalCluster(config=config) as local,
+        local.connect("p") as publisher,
+        local.connect("lab", connection_point=1, **QUICK) as client,
+    ):
+        await publisher.publish({"n": 1}, valid_for=60)
+        summed = await client.subscribe(SUM, initial=initial)
+        await publish(publisher, 2)
+        expected = [1, 3] if initial == "valid" else [2]
+        assert await totals(summed, len(expected)) == expected
+        yield local, publisher, summed
+
+
+@pytest.mark.parametrize("lost", [None, HandFolds, FoldsTaken])
+@simulated
+async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypatch) -> None:
+    monkeypatch.setattr(channel, "RETRANSMIT_MS", 10)
+    async with summing() as (local, publisher, summed):
+        Tap(local).at[lost] = lambda: False
+        await local.admin.scale(connection_points=1)
+        await publish(publisher, 4)
+        one = await anext(summed)
+        assert (one.number, one.attributes) == (3, {"total": 7})
+
+
+@simulated
+async def test_a_retained_reading_is_not_added_again_when_it_is_retransmitted_after_the_move() -> None:
+    async with (
+        LocalCluster(config=TWO) as local,
+        local.connect("p", connection_point=0) as publisher,
+        local.connect("lab", connection_point=1, **QUICK) as client,
+    ):
+        witness = await client.subscribe("exists n")
+        put = local._assembly._put
+        local._assembly._put = lambda *sent: None if isinstance(sent[2], Acknowledge) else put(*sent)
+        unacknowledged = asyncio.ensure_future(publisher.publish({"n": 1}, valid_for=60))
+        await anext(witness)
+        await witness.close()
+        summed = await client.subscribe(SUM, initial="valid")
+        assert await totals(summed, 1) == [1]
+        await local.admin.scale(connection_points=1)
+        local._assembly._put = put
+        crash_slice(local, Peer(EXIT_POINT, 0))
+        await unacknowledged
+        await publish(publisher, 4)
+        assert await totals(summed, 1) == [5]
+
+
+@pytest.mark.parametrize(("initial", "expected"), [("valid", ["restarted", 1, 5]), ("none", ["restarted", 4])])
+@simulated
+async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_valid_if_asked(initial, expected) -> None:
+    async with summing(initial=initial) as (local, publisher, summed):
+        (former,) = [socket for (peer, _), socket in local._sockets.items() if peer == LEAVER]
+        former.arrive = lambda data, arrive=former.arrive: None if b"moved" in data else arrive(data)
+        await local.admin.scale(connection_points=1)
+        await publish(publisher, 4)
+        assert await totals(summed, len(expected)) == expected
+
+
+@simulated
+async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
+    config = msgspec.structs.replace(TWO, folding=msgspec.structs.replace(TWO.folding, client_bytes=5000))
+    monkeypatch.setattr(channel, "RETRANSMIT_MS", 1 << 60)
+    async with summing(config) as (local, publisher, summed):
+        tap = Tap(local)
+        tap.at[HandFolds] = lambda: False
+        await local.admin.scale(connection_points=1, wait=False)
+        await until(lambda: not tap.at)
+        await publish(publisher, *[1] * 50)
+        assert machine_of(local, OTHER).parts.folds.budgets.backlogs.size <= 5000
+        for stream in machine_of(local, LEAVER).parts.channel._streams.values():
+            stream.retransmit_ms = 0
+        assert await totals(summed, 1) == ["restarted"]
+        assert gauge(local, "fold_restarts") == 1
+
+
+@pytest.mark.parametrize(
+    ("other", "state"), [({}, b"abc"), ({"client_id": "other"}, None), ({"instance": 12345}, None)]
+)
+def test_a_state_is_taken_from_the_same_client_alone(other, state) -> None:
+    edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
+    session = edge.machine.parts.table.by_client_id[KNOWING.client_id]
+    piece = HandFolds(7, session.key, session.client_id, session.instance, b"abc")
+    edge.machine.parts.fold_moves.receive(0, msgspec.structs.replace(piece, **other))
+    assert session.rules.coming.state == state
+    edge.drain()
+    assert relayed(edge.to_peers()) == [FoldsTaken(7)]
+
+
+@pytest.mark.parametrize("successor", [-1, 2**63, 2**64 - 1])
+def test_a_successor_that_cannot_be_holds_nobody_up(successor) -> None:
+    edge, connection = edge_with(KNOWING)
+    edge.subscribe(connection, 1, SUM)
+    edge.say(connection, frames.MoveOver(True))
+    edge.say(connection, frames.Moved(successor))
+    assert edge.machine.parts.fold_moves.hand_over(edge.machine.parts.table.by_client_id[KNOWING.client_id])

@@ -1,0 +1,99 @@
+"""Tests of the hints for rule expressions that can never be true."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.rules.hints import never_true, subscription_hints
+from cluster.rules.parser import parse_query
+
+PREVIOUS = "includes the current reading; previous(temp) is the value before it"
+
+
+@pytest.mark.parametrize(
+    ("condition", "hint"),
+    [
+        ("temp - last(temp) > 5", f"temp - last(temp) > 5 is never true: last(temp) {PREVIOUS}"),
+        ("abs(last(temp) - temp) >= 0.5", PREVIOUS),
+        ("temp > last(temp) + 2", PREVIOUS),
+        ("temp != last(temp)", PREVIOUS),
+        ("temp / last(temp) > 1.1", PREVIOUS),
+        ("100 * (temp - last(temp)) / last(temp) > 10", PREVIOUS),
+        ("temp > max(temp, 1h)", PREVIOUS),
+        ("min(temp) - temp > 1", PREVIOUS),
+        ("door == 'open' and (temp < last(temp) or temp > 90)", PREVIOUS),
+        ("count(10m) < 0", "count(10m) < 0 is never true"),
+        ("temp > 8 and 2 > temp", "contradict each other"),
+        ("mean(temp, 5m) >= 8 and mean(temp, 5m) < 8", "contradict each other"),
+    ],
+)
+def test_an_expression_that_is_never_true_gets_a_hint(condition, hint) -> None:
+    assert hint in never_true(parse_query(f"when {condition} per k"))
+    assert hint in never_true(parse_query(f"when x > 1 until {condition} per k"))
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "temp - previous(temp) > 5",
+        "temp - told(temp) > 5 or temp > 30",
+        "temp > last(limit)",
+        "temp >= max(temp, 1h)",
+        "temp - min(temp, 5m) > 5",
+        "temp > 1.1 * last(temp)",
+        "max(temp, 5m) < -3",
+        "temp - last(temp where k == 'return') > 10",
+        "last(temp) - mean(temp, 5m) > 1",
+        "door != 'open'",
+        "temp >= 8 and temp <= 8",
+        "temp > 8 or temp < 2",
+        "not temp > last(temp)",
+    ],
+)
+def test_an_expression_that_can_be_true_gets_no_hint(condition) -> None:
+    assert never_true(parse_query(f"when {condition} per k")) == ""
+
+
+@pytest.mark.parametrize(
+    ("text", "hint"),
+    [
+        ('topic == "sensors/#"', 'write: topic matches "sensors/#"'),
+        ('t > 1 and topic in ("a", "a/+/b")', 'write: topic matches "a/+/b"'),
+        ('topic starts_with "a/+/" since 1h', 'write: topic matches "a/+/"'),
+        ('{"op": "!=", "attribute": "topic", "value": "#"}', 'write: topic matches "#"'),
+        ("condition == 'wram'", "no condition 'wram' is defined (did you mean 'warm'?)"),
+        ("temp > 8 then when temp > 8 per truck", "can never end"),
+        ("temp > 9 and k == $k then when 8 < temp lasting 1m per truck", "can never end"),
+        ("temp > 8 then when temp > 8 or mean(x) > 1 per truck", "can never end"),
+        ("temp > 5 then when temp > 8 until temp < 4 per truck", "for which temp < 4 is true"),
+        ("door in ('open', 'ajar') then when door not in ('shut') per truck", "can never end"),
+        ("temp < 5 then when temp > 8 per truck", "can never start"),
+        ("* then when abs(temp - told(temp)) > 1 and x > 1 per truck", "told() has no value"),
+        ("* then when temp > last(temp) per truck", "is never true"),
+    ],
+)
+def test_what_can_never_work_gets_one_hint(text, hint) -> None:
+    (found,) = subscription_hints(text, ["warm"])
+    assert hint in found
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'topic matches "a/#" or topic == "c#/a+b" or name == "#"',
+        "condition in ('warm', '$clients') or condition starts_with 'w'",
+        "temp is number then when temp > 8 per truck",
+        "temp > 5 then when temp > 8 per truck",
+        "temp > $low then when temp > $high per truck",
+        "temp > 8 or x > 1 then when temp > 8 per truck",
+        "temp > 8 then when temp > 8 and mean(x) > 1 per truck",
+        "temp > 8 then when temp > 8 until count(1m) == 0 per truck",
+        "* then when temp > 8 or temp > told(temp) until temp < told(temp) - 2 per truck",
+        "* then when (temp <= told(temp)) is not true per truck",
+        "* then only temp != told(temp) per truck",
+        "* then when true per truck",
+        "true then lifetime 1h",
+    ],
+)
+def test_what_can_work_gets_no_hint(text) -> None:
+    assert subscription_hints(text, ["warm"]) == []
