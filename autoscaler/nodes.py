@@ -80,7 +80,7 @@ class Demand(msgspec.Struct, frozen=True):
     """The ids of the nodes that must not count towards the demand."""
 
 
-class Release(msgspec.Struct, frozen=True):
+class ReleaseNode(msgspec.Struct, frozen=True):
     """Drain a node, so that Ray finds it idle and removes it."""
 
     node: str
@@ -139,7 +139,7 @@ class NodePlanner:
 
     def tick(
         self, clock_s: float, signals: Signals, fleet: Fleet, decision: Decision | None, *, acting: bool
-    ) -> list[Demand | Release | Reclaim]:
+    ) -> list[Demand | ReleaseNode | Reclaim]:
         """Process one metrics interval at Unix time `clock_s`.
 
         Args:
@@ -156,7 +156,7 @@ class NodePlanner:
         if decision is not None and decision.layers and self._now_s - self._changed_s >= self.settle_s:
             self._unplaced, self._short_of_cores = decision.unplaced, decision.short_of_cores
         missing, reason = self._shortage(fleet)
-        change: Release | Reclaim | None
+        change: ReleaseNode | Reclaim | None
         if missing:
             self._needed_s = self._now_s
             demand, change = self._grow(fleet, missing, reason)
@@ -169,7 +169,7 @@ class NodePlanner:
         return [*([demand] if changed else []), *([] if change is None else [change])]
 
     def refused(self, reason: str) -> None:
-        """Record that the coordinator refused a `Release`. The next attempt waits for another window."""
+        """Record that the coordinator refused a `ReleaseNode`. The next attempt waits for another window."""
         self._needed_s = self._now_s
         self._record("refused", reason)
 
@@ -220,7 +220,7 @@ class NodePlanner:
         drained = sorted(node.id for node in fleet.nodes if node.drain)
         return Demand(_keeping(self._serving), (*drained, *fleet.silent))
 
-    def _shrink(self, signals: Signals, fleet: Fleet, decision: Decision | None) -> Release | Reclaim | None:
+    def _shrink(self, signals: Signals, fleet: Fleet, decision: Decision | None) -> ReleaseNode | Reclaim | None:
         leaving = next((node for node in fleet.nodes if node.released or node.drain == "draining"), None)
         if leaving is not None:
             self._needed_s = self._now_s
@@ -245,7 +245,7 @@ class NodePlanner:
             self._record("keep", f"{node.name} is not needed, and stays {wait}")
             return None
         self._record("release", f"{node.name} has not been needed for {self.window_s:g} s")
-        return Release(node.id)
+        return ReleaseNode(node.id)
 
     def _obstacle(self, signals: Signals, fleet: Fleet, node: FleetNode) -> str:
         """Return why the cluster cannot do without `node`, or an empty string."""

@@ -2,8 +2,8 @@
 
     uv run python -m bench.folds --matches 20000 --keys 100 --json
 
-Every rule processes the same readings, whose timestamps are 1 ms apart. The result is the CPU time of `Fold.take` and
-`Fold.advance` in the best of `--repeats` rounds. Attribute decoding is measured separately.
+Every rule processes the same readings, whose timestamps are 1 ms apart. The result is the CPU time of `RunningRule.take` and
+`RunningRule.advance` in the best of `--repeats` rounds. Attribute decoding is measured separately.
 
 `durable_us` is the CPU time in a durable session, which syncs the changed state to disk every `--commit` matches.
 `commit_ms` is the wall-clock time of a commit, and `durable_bytes` is the amount written per match. The baseline
@@ -38,11 +38,11 @@ from bench.common.environment import environment
 from bench.common.printing import show
 from cluster.config import FoldingSettings
 from cluster.connection_point.durable import StoredNotification
-from cluster.connection_point.journal import Append, SaveFold
-from cluster.rules.parser import parse_query
-from cluster.rules.records import FoldRecorder
-from cluster.rules.rows import Arrival, FoldBudget, FoldLimits
-from cluster.rules.running import Fold
+from cluster.connection_point.journal import Append, SaveRule
+from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecorder
+from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits
+from cluster.rules.running import RunningRule
 
 RULES = {
     "when": "when no2 > 95 per station",
@@ -73,7 +73,7 @@ GAP_US = 1000
 ROUND_US = 50_000
 """How often the rules' clock advances, in microseconds, as in a connection point."""
 
-Matches = list[tuple[Arrival, dict[str, Any]]]
+Matches = list[tuple[RuleInput, dict[str, Any]]]
 
 
 def readings(count: int, keys: int, seed: int, *, has_time: bool = False) -> Matches:
@@ -86,16 +86,18 @@ def readings(count: int, keys: int, seed: int, *, has_time: bool = False) -> Mat
         if has_time:
             attributes["time"] = number * GAP_US / 1e6
         payload = msgspec.msgpack.encode(attributes)
-        found.append((Arrival(f"p{number % 7}", 1, number, number * GAP_US, payload), attributes))
+        found.append((RuleInput(f"p{number % 7}", 1, number, number * GAP_US, payload), attributes))
     return found
 
 
-def fold_all(rule: str, stream: Iterable[tuple[Arrival, dict[str, Any]]], budget: FoldBudget | None = None) -> Fold:
+def fold_all(
+    rule: str, stream: Iterable[tuple[RuleInput, dict[str, Any]]], budget: RuleBudget | None = None
+) -> RunningRule:
     """Run a rule over all readings, and return its evaluator.
 
     The rule's clock is kept two seconds behind the readings.
     """
-    fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6), budget)
+    fold = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6), budget)
     take, tick = fold.take, ROUND_US
     for arrival, attributes in stream:
         now_us = arrival.time_us
@@ -115,7 +117,7 @@ def bytes_per_key(rule: str, stream: Matches) -> int:
     return round(size / len(fold.rows)) if fold.rows else 0
 
 
-def traced(rule: str, stream: Matches, budget: FoldBudget | None = None) -> tuple[int, int]:
+def traced(rule: str, stream: Matches, budget: RuleBudget | None = None) -> tuple[int, int]:
     """Return the bytes that a rule holds at the end and at its peak, including the readings that it stores."""
     tracemalloc.start()
     copies = ((replace(one, payload=bytes(memoryview(one.payload))), attributes) for one, attributes in stream)
@@ -139,7 +141,7 @@ def growth(keys: int, seed: int, repeats: int, names: list[str], *, trace: bool)
         results[f"{keys}_{name}_us"] = round(seconds[name] / len(stream) * 1e6, 2)
         if not trace:
             continue
-        budget = FoldBudget(10**6, limit)
+        budget = RuleBudget(10**6, limit)
         peak = traced(rule, stream, budget)[1]
         assert budget.size == 0, "closing a rule releases its budget"
         results |= {
@@ -152,15 +154,15 @@ def growth(keys: int, seed: int, repeats: int, names: list[str], *, trace: bool)
     return results
 
 
-def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveFold]:
+def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveRule]:
     """Feed the readings to a rule evaluator (fold), and yield its state changes after every `count` readings."""
-    fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
-    recorder = FoldRecorder(fold)
+    fold = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6))
+    recorder = RuleRecorder(fold)
     for first in range(0, len(stream), count):
         fold.advance(stream[first][0].time_us - 2_000_000)
         for arrival, attributes in stream[first : first + count]:
             fold.take(arrival, attributes, arrival.time_us)
-        yield SaveFold(1, 0, *recorder.take())
+        yield SaveRule(1, 0, *recorder.take())
 
 
 def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
@@ -173,7 +175,7 @@ def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
         yield Append(1, first, first + len(entries) - 1, msgspec.msgpack.encode(entries))
 
 
-def on_disk(name: str, commits: Iterator[SaveFold | Append], matches: int, directory: str | None) -> dict[str, float]:
+def on_disk(name: str, commits: Iterator[SaveRule | Append], matches: int, directory: str | None) -> dict[str, float]:
     """Write state changes to a temporary session store. Return measurements whose keys start with `name`."""
     size, waits = 0, []
     with tempfile.TemporaryDirectory(dir=directory) as folder:

@@ -26,9 +26,9 @@ from cluster.messages import (
     ClientBytes,
     ClientClosed,
     ClientConnected,
-    Drained,
     Event,
     Received,
+    RoundEnded,
     SendClient,
     Tick,
     Users,
@@ -117,7 +117,7 @@ class Strangers:
             if number % PORTION == 0:
                 self._now_ms += 50
                 self._feed(Tick(self._now_ms))
-                self._feed(Drained())
+                self._feed(RoundEnded())
 
     def _outcome(self, number: int, out: list[Any]) -> str:
         told = [decode_server_frame(one.data[4:]) for one in out if isinstance(one, SendClient)]

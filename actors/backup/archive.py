@@ -42,7 +42,7 @@ class _Versioned(msgspec.Struct):
     format: int
 
 
-class Index(msgspec.Struct):
+class BackupContents(msgspec.Struct):
     """What a backup contains."""
 
     format: int
@@ -93,7 +93,7 @@ class ArchiveWriter:
             self.add(name, chunks_of(file))
 
     def finish(self, cluster: str, time: str, notes: list[str]) -> None:
-        index = Index(FORMAT, cluster, time, notes, self.files)
+        index = BackupContents(FORMAT, cluster, time, notes, self.files)
         self._archive.writestr(INDEX, msgspec.json.format(msgspec.json.encode(index)))
 
 
@@ -108,7 +108,7 @@ class ArchiveReader:
             text = member.read(INDEX_BYTES)
         if (found := msgspec.json.decode(text, type=_Versioned).format) > FORMAT:
             raise BackupError(f"{path}: {newer_format(found, FORMAT)}")
-        self.index = msgspec.json.decode(text, type=Index)
+        self.index = msgspec.json.decode(text, type=BackupContents)
         if CONFIG_FILE not in self.index.files:
             raise BackupError(f"{path} is damaged: it has no {CONFIG_FILE}")
         for name in self.index.files:

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 import yaml
 
-from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupError, Index, open_archive
+from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupContents, BackupError, open_archive
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import OUTPUT_FOLDER, ReferencedFiles
 from actors.storage.commit_records import read_record
@@ -38,7 +38,7 @@ SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET)
 
 def make_backup(
     config: Config, config_path: Path | None, file: Path, *, with_output: bool = True, replaces: bool = False
-) -> Index:
+) -> BackupContents:
     """Write a backup, verify it, and only then give it its name. Raises BackupError.
 
     Args:

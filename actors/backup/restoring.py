@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupError, Index, open_archive
+from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupContents, BackupError, open_archive
 from actors.backup.references import OUTPUT_FOLDER, with_data_directory
 from actors.backup.sessions import rename_sessions
 from actors.storage.store import store_path
@@ -28,7 +28,7 @@ from cluster.output.manifest import Claim, slots_in
 STAGING: Final = ".restoring"
 
 
-def restore_backup(file: Path, directory: Path) -> Index:
+def restore_backup(file: Path, directory: Path) -> BackupContents:
     """Restore into a folder that is missing or empty. Raises BackupError, and then leaves no file behind."""
     directory = directory.absolute()
     with open_archive(file) as archive:

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from actors.backup.archive import CONFIG_FILE, Index, open_archive
+from actors.backup.archive import CONFIG_FILE, BackupContents, open_archive
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
 from actors.commands.choosing import chosen_config, given_config, running_in
@@ -81,7 +81,7 @@ def _cluster(config_path: str | None, directory: Path | None) -> tuple[Config, P
     return config, None if path is None else Path(path)
 
 
-def _describe(subject: str, index: Index) -> None:
+def _describe(subject: str, index: BackupContents) -> None:
     contents = f"{plural(len(index.files), 'file')}, {size_text(index.bytes)}"
     click.echo(f"{subject} the cluster {index.cluster!r} as of {index.time}: {contents}")
     for note in index.notes:

@@ -37,7 +37,7 @@ from cluster.messages import MATCHER
 from cluster.messages.documents import ClusterStatus
 
 if TYPE_CHECKING:
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
     from actors.launch import Broker
 
 WATCH_S = 1.0
@@ -147,14 +147,14 @@ def up(
         report(Info(detached if config.is_detached else "down"))
 
 
-def _site(config: Config, path: str | None) -> Site:
+def _site(config: Config, path: str | None) -> LocalUplink:
     from actors.edge.settings import load_edge_settings
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
 
-    return Site(config, load_edge_settings(path), path)
+    return LocalUplink(config, load_edge_settings(path), path)
 
 
-def started_file(site: Site, path: str | None) -> ConfigFile:
+def started_file(site: LocalUplink, path: str | None) -> ConfigFile:
     """Return the record of the configuration file for later reloads, and warn if the file is empty."""
     from actors.lifecycle.reloading import describe_file
 
@@ -232,7 +232,7 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
     return "\n".join(lines)
 
 
-async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
+async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.launch import launch
     from actors.lifecycle.reloading import reloading
@@ -270,7 +270,7 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
 
 
 async def _up_detached(
-    site: Site, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile, replaces: bool
+    site: LocalUplink, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile, replaces: bool
 ) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.lifecycle.detached import start_or_attach

@@ -86,7 +86,7 @@ def check(file: str | None, reads_store: bool) -> None:
     from actors.commands.config_warnings import config_warnings
     from actors.commands.restart_notes import restart_notes
     from actors.edge.settings import load_edge_settings
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
     from actors.lifecycle.reloading import check_files
     from actors.pipeline.checking import check_derived
     from actors.storage.users_file import UsersFile, users_warnings
@@ -96,7 +96,7 @@ def check(file: str | None, reads_store: bool) -> None:
     path = given_config(file)
     if path is None:
         raise click.UsageError("name the configuration file to check")
-    site = Site(load_config(path), load_edge_settings(path), path)
+    site = LocalUplink(load_config(path), load_edge_settings(path), path)
     if site.rules.error:
         raise CommandFailure(site.rules.error)
     settings = with_devices(site.config)

@@ -21,7 +21,7 @@ from cluster.rules.hints import subscription_hints
 from cluster.uplink.privacy.settings import ALL, NONE
 
 if TYPE_CHECKING:
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
 
 SINK_MODULES = {
     "webhook": ("webhooks", ("aiohttp", "httptools")),
@@ -35,14 +35,14 @@ FEW_CONNECTIONS = 10_000
 """An open-file limit that allows fewer connections is reported even if the configuration asks for no number."""
 
 
-def config_warnings(site: Site, defined: Collection[str] = ()) -> list[str]:
+def config_warnings(site: LocalUplink, defined: Collection[str] = ()) -> list[str]:
     """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
     config = site.config
     found = (*_of_filters(site, defined), *_of_pipeline(config), *_of_extras(config), *_of_open_files(config))
     return [f"{key}: {warning}" for key, warning in (*found, *_of_memory(config))]
 
 
-async def start_warnings(site: Site) -> list[str]:
+async def start_warnings(site: LocalUplink) -> list[str]:
     """Return the warnings for a broker that has started, which knows the conditions that were defined earlier."""
     defined = []
     if site.config.sinks or site.config.conditions:
@@ -51,7 +51,7 @@ async def start_warnings(site: Site) -> list[str]:
     return config_warnings(site, defined)
 
 
-def _of_filters(site: Site, defined: Collection[str]) -> Iterator[tuple[str, str]]:
+def _of_filters(site: LocalUplink, defined: Collection[str]) -> Iterator[tuple[str, str]]:
     config, privacy = site.config, site.rules.settings
     own = {f"sinks.{name}.filter": sink.subscription for name, sink in config.sinks.items()}
     for name in config.conditions:

@@ -28,7 +28,7 @@ from cluster.helpers.quantities import plural
 from cluster.uplink.settings import BrokerSettings
 
 if TYPE_CHECKING:
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
     from actors.startup.run_files import ConfigFile
     from cluster.uplink.reading import Reading
 
@@ -102,7 +102,7 @@ def run_edge(
     """
     from actors.commands.broker import list_as_starting, placed, started_file
     from actors.edge.settings import load_edge_settings
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
     from actors.lifecycle.reloading import ignoring_hangups
 
     if file is not None and config_path is not None:
@@ -117,7 +117,7 @@ def run_edge(
         if settings.upstream is None and "url" not in given:
             raise click.UsageError("--user, --password-file and --ca need --upstream")
         settings = replace(settings, upstream=replace(settings.upstream or BrokerSettings(""), **given))
-    site = Site(config, settings if prefix is None else replace(settings, prefix=prefix), path)
+    site = LocalUplink(config, settings if prefix is None else replace(settings, prefix=prefix), path)
     list_as_starting(config)
     try:
         with ignoring_hangups():
@@ -126,7 +126,7 @@ def run_edge(
         report(Info("down"))
 
 
-async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
+async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.broker import access_warnings, short_path
     from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
@@ -242,13 +242,15 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     from actors.commands.config_warnings import config_warnings
     from actors.edge.control import reading_document
     from actors.edge.settings import load_edge_settings
-    from actors.edge.site import Site
+    from actors.edge.site import LocalUplink
     from cluster.uplink.forms import Route, gateway_stamp
     from cluster.uplink.reading import Leaves
     from cluster.uplink.status import EXPLANATIONS
 
     settings = load_edge_settings(file)
-    site = Site(load_config(file), replace(settings, upstream=settings.upstream or BrokerSettings("localhost")), file)
+    site = LocalUplink(
+        load_config(file), replace(settings, upstream=settings.upstream or BrokerSettings("localhost")), file
+    )
     privacy = site.rules.compiled(site.privacy_compiler(b""))
     if privacy is None or site.rules.problems():
         raise CommandFailure(site.rules.error or "\n".join(site.rules.problems()))

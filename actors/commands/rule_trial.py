@@ -21,8 +21,8 @@ from cluster.readings.source import Publication, ReadingsError
 from cluster.readings.times import Times, spelled_as_in, survey_times
 from cluster.rules.keys import key_values
 from cluster.rules.lexer import SECOND
-from cluster.rules.parsed import Query
-from cluster.rules.rows import FoldBudget, FoldLimits, RuleResult
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleBudget, RuleLimits, RuleResult
 from cluster.rules.trial import Trial
 
 PRINTABLE_US = 6 * 10**16
@@ -44,7 +44,7 @@ def recorded_times(readings: Iterable[Publication], attribute: str, dates: Order
 
 
 def try_rule(
-    filter: Filter, rule: Query, readings: Iterable[Publication], times: Times | None, context: Context
+    filter: Filter, rule: ParsedRule, readings: Iterable[Publication], times: Times | None, context: Context
 ) -> bool:
     """Run the rule on the readings, and print its results and the number of skipped readings.
 
@@ -58,8 +58,8 @@ def try_rule(
         since_us = round(min(at for at in map(times.at, readings) if at is not None) * SECOND)
         readings = readings if times.ascending else by_time(readings, times.at)
     defaults = FoldingSettings()
-    limits = FoldLimits(defaults.keys, defaults.parts, defaults.forget_s * SECOND)
-    trial = Trial(rule, since_us, limits, FoldBudget(defaults.client_keys, defaults.client_bytes), context)
+    limits = RuleLimits(defaults.keys, defaults.parts, defaults.forget_s * SECOND)
+    trial = Trial(rule, since_us, limits, RuleBudget(defaults.client_keys, defaults.client_bytes), context)
     untimed, failure = 0, ""
     try:
         for reading in readings:

@@ -30,7 +30,7 @@ from cluster.users.template import CLIENT
 from cluster.wire.results import NAME_ATTRIBUTE
 
 
-class Verdict(NamedTuple):
+class PermissionCheck(NamedTuple):
     """The result of one permission check, with its explanation."""
 
     allowed: bool
@@ -46,7 +46,7 @@ def verdicts(
     filter: str | None,
     config: Config,
     client: str = "",
-) -> list[Verdict]:
+) -> list[PermissionCheck]:
     """Run each requested permission check, or describe the user's role if none is requested.
 
     Raises:
@@ -55,36 +55,38 @@ def verdicts(
     permission = permission_in(document, name, user.role, client or CLIENT)
     found = []
     if user.disabled:
-        found.append(Verdict(False, f"no: {name} is disabled"))
+        found.append(PermissionCheck(False, f"no: {name} is disabled"))
     if publish is not None:
         found.append(_publishes(permission, _packed(publish, "--publish", config), config))
     if receive is not None:
         admits = permission.admits(_packed(receive, "--receive", config))
-        found.append(Verdict(admits, "yes" if admits else f"no: receive is {permission.receives}"))
+        found.append(PermissionCheck(admits, "yes" if admits else f"no: receive is {permission.receives}"))
     if filter is not None:
         found.append(_subscribes(permission, filter, config))
     if publish is receive is filter is None:
         sets = permission.set_values
         written = f", with {json.dumps(sets, ensure_ascii=False)} written into it" if sets else ""
         found.append(
-            Verdict(
+            PermissionCheck(
                 True, f"role:    {user.role}\npublish: {permission.publishes}{written}\nreceive: {permission.receives}"
             )
         )
     return found
 
 
-def _publishes(permission: Permission, payload: bytes, config: Config) -> Verdict:
+def _publishes(permission: Permission, payload: bytes, config: Config) -> PermissionCheck:
     try:
         written = permission.published(payload, topic_reader(config))
     except NotPermittedError as error:
         reason = str(error)
-        return Verdict(False, f"no: publish is {permission.publishes}" if "permission" in reason else f"no: {reason}")
+        return PermissionCheck(
+            False, f"no: publish is {permission.publishes}" if "permission" in reason else f"no: {reason}"
+        )
     changed = "" if written == payload else f", as {json.dumps(msgspec.msgpack.decode(written), ensure_ascii=False)}"
-    return Verdict(True, f"yes{changed}")
+    return PermissionCheck(True, f"yes{changed}")
 
 
-def _subscribes(permission: Permission, text: str, config: Config) -> Verdict:
+def _subscribes(permission: Permission, text: str, config: Config) -> PermissionCheck:
     limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
     try:
         wanted = filter_in_any_context(read_subscription(text, limits)[0], limits)
@@ -93,22 +95,22 @@ def _subscribes(permission: Permission, text: str, config: Config) -> Verdict:
     try:
         form = permission.joined(wanted.tree, limits)
     except FilterError as error:
-        return Verdict(False, f"no: {error}")
+        return PermissionCheck(False, f"no: {error}")
     tree = tree_of_normal(form)
     answer = f"yes: {'everything' if tree is None else text_of(tree)}"
     if counterexample(form, wanted.normal_form) is not None:
         answer += f"\nnote: the role narrows this filter, because receive is {permission.receives}"
     if permission.unrestricted_receive or NAME_ATTRIBUTE not in attributes_of(wanted.tree):
-        return Verdict(True, answer)
+        return PermissionCheck(True, answer)
     conditions = run(lambda _: _conditions(config))
     warning = permission.results.warning(wanted.normal_form, conditions)
     if not warning:
-        return Verdict(True, answer)
+        return PermissionCheck(True, answer)
     withheld = {name for name, one in conditions.items() if not permission.results.covers(one)}
     asking = conjunctions_naming(wanted.normal_form, NAME_ATTRIBUTE)
     if asking == wanted.normal_form and withheld.issuperset(asked_names(asking) or conditions):
-        return Verdict(False, f"no: {warning}")
-    return Verdict(True, f"{answer}\nwarning: {warning}")
+        return PermissionCheck(False, f"no: {warning}")
+    return PermissionCheck(True, f"{answer}\nwarning: {warning}")
 
 
 async def _conditions(config: Config) -> dict[str, Definition]:

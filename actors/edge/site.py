@@ -44,7 +44,7 @@ REPORT_S = 2.0
 WEBHOOK_PRESETS: Final = ("the-things-stack", "chirpstack")
 
 
-class Site:
+class LocalUplink:
     """The uplink of a broker on this machine. Without `settings.upstream` it does nothing.
 
     Args:

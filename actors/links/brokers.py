@@ -20,14 +20,14 @@ MQTT_SCHEMES = {"mqtt://": (SCHEME, 1883), "mqtts://": (TLS_SCHEME, 8883)}
 POLL_S = 0.01
 
 
-class Broker(NamedTuple):
+class LinkedBroker(NamedTuple):
     dialer: Dialer
     name: str
     """The first host and port of the address."""
     is_mqtt: bool
 
 
-def broker_of(settings: BrokerSettings) -> Broker:
+def broker_of(settings: BrokerSettings) -> LinkedBroker:
     """Check a broker's address and login. Raises ConfigError."""
     given = whole_url(settings.url)
     scheme, _, hosts = given.partition("//")
@@ -43,7 +43,7 @@ def broker_of(settings: BrokerSettings) -> Broker:
         text = str(error) if port is None else str(error).replace(SCHEME, "mqtt://").replace(TLS_SCHEME, "mqtts://")
         raise ConfigError(text) from error
     dialer.name = given
-    return Broker(dialer, join_address(*parse_url(url)[0]), port is not None)
+    return LinkedBroker(dialer, join_address(*parse_url(url)[0]), port is not None)
 
 
 async def cluster_id(dialer: Dialer) -> str:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
-from actors.links.brokers import Broker, broker_of, cluster_id
+from actors.links.brokers import LinkedBroker, broker_of, cluster_id
 from actors.links.health import links_directory
 from actors.storage.upgrade import keep_copy
 from actors.uplink import outbox_file
@@ -55,8 +55,8 @@ class LinkSettings:
 
 @dataclass(frozen=True, slots=True)
 class RunningLink:
-    source: Broker
-    destination: Broker
+    source: LinkedBroker
+    destination: LinkedBroker
     directory: Path
     rules: PrivacyFile
     forward: RunningUplink
@@ -108,7 +108,7 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
     async with contextlib.AsyncExitStack() as stack:
 
         async def start(
-            file: str, one: Direction, ends: tuple[Broker, Broker], privacy: PrivacyRules | None
+            file: str, one: Direction, ends: tuple[LinkedBroker, LinkedBroker], privacy: PrivacyRules | None
         ) -> RunningUplink:
             uplink = running_uplink(
                 directory / file,

@@ -20,7 +20,7 @@ from cluster.users.template import CLIENT, USER, quoted
 ACCESS: Final = ("read", "write", "readwrite", "deny")
 
 
-class Rule(NamedTuple):
+class AclEntry(NamedTuple):
     line: Line
     access: str
     topic: str
@@ -28,10 +28,10 @@ class Rule(NamedTuple):
 
 @dataclass
 class Acl:
-    anonymous: list[Rule] = field(default_factory=list)
-    users: dict[str, list[Rule]] = field(default_factory=dict)
+    anonymous: list[AclEntry] = field(default_factory=list)
+    users: dict[str, list[AclEntry]] = field(default_factory=dict)
     user_lines: dict[str, Line] = field(default_factory=dict)
-    patterns: list[Rule] = field(default_factory=list)
+    patterns: list[AclEntry] = field(default_factory=list)
 
     def grants(self, user: str | None, access: str, *, client_is_user: bool = False) -> list[Grant]:
         """Return the ACL entries that allow a user to `read` or `write` topics.
@@ -83,7 +83,7 @@ def parse_acl(lines: list[Line], report: Report) -> Acl:
     return acl
 
 
-def _rule(line: Line, report: Report) -> Rule | None:
+def _rule(line: Line, report: Report) -> AclEntry | None:
     # A valid topic filter has no text after a `#`, so such text is a comment.
     access, topic = first_word(line.value)
     if access in ACCESS and topic:
@@ -102,4 +102,4 @@ def _rule(line: Line, report: Report) -> Rule | None:
     if not is_topic(topic.replace("+", "x").replace("#", "x")):
         report.add("not converted", line, f"{topic!r} matches no topic: it has control characters, or is not UTF-8")
         return None
-    return Rule(line, access, topic)
+    return AclEntry(line, access, topic)

@@ -21,7 +21,7 @@ HAS_PROC = Path("/proc/self/stat").exists()
 _LISTEN = "0A"
 
 
-class Listener(NamedTuple):
+class ListeningProcess(NamedTuple):
     pid: int
     host: str
     port: int
@@ -91,7 +91,7 @@ def with_descendants(pids: Iterable[int]) -> list[int]:
     return found
 
 
-def listeners(pids: Iterable[int]) -> Iterator[Listener]:
+def listeners(pids: Iterable[int]) -> Iterator[ListeningProcess]:
     """Yield the listening sockets of these processes, skipping exited processes and those of other users."""
     addresses = dict(_listening_sockets())
     for pid in pids:
@@ -99,7 +99,7 @@ def listeners(pids: Iterable[int]) -> Iterator[Listener]:
             for file in Path(f"/proc/{pid}/fd").iterdir():
                 with contextlib.suppress(OSError):
                     if address := addresses.get(os.readlink(file)):
-                        yield Listener(pid, *address)
+                        yield ListeningProcess(pid, *address)
 
 
 def _listening_sockets() -> Iterator[tuple[str, tuple[str, int]]]:

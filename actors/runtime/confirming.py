@@ -13,7 +13,7 @@ from actors.runtime.shell import Shell
 from actors.storage.database import StoreError, StoreUnavailable
 from cluster.config import Config
 from cluster.membership.fence import CONFIRM_MS, Fence
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 
 
 def _now_ms() -> int:
@@ -74,7 +74,7 @@ class Confirming:
             self._shell.act(lambda: self._fence.confirm(asked_ms, _now_ms(), by_store=by_store))
 
 
-def fence_in(shell: Shell, role: Role, config: Config, incarnation: int) -> None:
+def fence_in(shell: Shell, role: SliceMember, config: Config, incarnation: int) -> None:
     """Wrap a connection point in a `Fence`, and start requesting confirmations. The process must own its slot."""
     from actors.storage.postgres_sessions import SlotOwner  # needs psycopg
 

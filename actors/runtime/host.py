@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from actors.runtime.local_lanes import Handover
+from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_role
 from cluster.config import Config
@@ -22,7 +22,7 @@ class SliceHost:
     """Starts and stops the slices of the running event loop."""
 
     def __init__(self) -> None:
-        self._handover = Handover()
+        self._handover = LocalLanes()
         self._starting: dict[SliceKey, asyncio.Task[None]] = {}
         self._stopping: set[asyncio.Task[None]] = set()
         self.shells: dict[SliceKey, Shell] = {}

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from actors.runtime.lane_sockets import LaneSockets
-from actors.runtime.local_lanes import DirectLink, Handover, Inbox
+from actors.runtime.local_lanes import DirectLink, LocalInbox, LocalLanes
 from actors.runtime.transport import Identity, LaneProtocol
 from cluster.config import LaneSettings
 from cluster.messages import (
@@ -104,10 +104,10 @@ class Lanes:
         *,
         turn_ns: int | None,
         ack_every_ms: int,
-        handover: Handover,
+        handover: LocalLanes,
     ) -> None:
         self._handover = handover
-        self._inbox = Inbox(handover, owner.handle, owner.end_turn, owner.tick_now, self._accept_direct)
+        self._inbox = LocalInbox(handover, owner.handle, owner.end_turn, owner.tick_now, self._accept_direct)
         self._port = 0
         self._own = own
         self._secret = secret
@@ -409,7 +409,7 @@ class Lanes:
     def end_turn(self) -> None:
         """Reset the time budget for processing messages from peers.
 
-        The shell calls this with each Drained event.
+        The shell calls this with each RoundEnded event.
         """
         self._turn_ends_ns = None
 

@@ -22,13 +22,13 @@ RUN_NS = 10_000_000
 """How long messages are handed over before the event loop serves clients and timers again."""
 
 
-class Handover:
+class LocalLanes:
     """The slices that share one event loop."""
 
     def __init__(self) -> None:
-        self.inboxes: dict[tuple[Identity, int], Inbox] = {}
+        self.inboxes: dict[tuple[Identity, int], LocalInbox] = {}
         """The inbox of each running slice, by its identity and lane port."""
-        self.due: deque[Inbox] = deque()
+        self.due: deque[LocalInbox] = deque()
         """The inboxes that are not empty."""
         self.worked_ns = 0
         """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
@@ -59,7 +59,7 @@ class Handover:
         self.run()
 
 
-class Inbox:
+class LocalInbox:
     """The events that direct links have queued for one slice.
 
     Args:
@@ -72,7 +72,7 @@ class Inbox:
 
     def __init__(
         self,
-        handover: Handover,
+        handover: LocalLanes,
         handle: Callable[[Event, int], None],
         end_turn: Callable[[], None],
         tick: Callable[[], None],
@@ -108,7 +108,7 @@ class Inbox:
 class DirectLink:
     """One direction of a link between two slices of one event loop."""
 
-    def __init__(self, sender: Peer, inbox: Inbox) -> None:
+    def __init__(self, sender: Peer, inbox: LocalInbox) -> None:
         self._sender = sender
         self._inbox = inbox
         self.is_read = True

@@ -1,6 +1,6 @@
 """Runs one state machine on an asyncio loop: feeds it socket and timer events, and executes its instructions.
 
-All input of one loop iteration (a turn) is dispatched immediately, followed by a Drained event. The output is then
+All input of one loop iteration (a turn) is dispatched immediately, followed by a RoundEnded event. The output is then
 flushed with one write per peer. Batches therefore grow with the load and need no timer; only small messages from many
 clients are delayed (`listener/gathering.py`). Lane messages are limited to TURN_NS per turn, so that ticks and
 heartbeats stay on time. A process that was idle ends its turn as soon as it has handled a small read from a lane.
@@ -32,7 +32,7 @@ from actors.runtime.filter_worker import FilterWorker
 from actors.runtime.garbage import collect_while_idle
 from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
-from actors.runtime.local_lanes import Handover
+from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.main_thread import AWAKE_S, main_thread
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
@@ -54,9 +54,8 @@ from cluster.messages import (
     CutOutput,
     DiscardOutputMarks,
     Disconnect,
+    DisconnectClients,
     DivertClients,
-    Drain,
-    Drained,
     Event,
     Explain,
     Flush,
@@ -75,6 +74,7 @@ from cluster.messages import (
     ReadPast,
     RestAccepting,
     ResumeClient,
+    RoundEnded,
     SealOutput,
     Send,
     SendClient,
@@ -120,8 +120,8 @@ REST_NS_MIN = 1_000_000
 YIELD_NS_MOST = 10_000_000
 """Maximum extra pause between two steps of background work when the CPU is contended."""
 
-DRAINED = Drained()
-RESTING = Drained(rested=False)
+DRAINED = RoundEnded()
+RESTING = RoundEnded(rested=False)
 
 log = logging.getLogger("kittiwake")
 
@@ -134,7 +134,8 @@ class Handler(Protocol):
 
 def _needs_no_disk(instruction: Instruction) -> bool:
     return isinstance(instruction, Send) and isinstance(
-        instruction.message, Status | Answer | Explain | ListClients | ListUnreadPayloads | ListUsage | Drain
+        instruction.message,
+        Status | Answer | Explain | ListClients | ListUnreadPayloads | ListUsage | DisconnectClients,
     )
 
 
@@ -165,7 +166,7 @@ class Shell:
         session_writer: SessionWriter | None = None,
         measures: Measures | None = None,
         turn_ns: int | None = TURN_NS,
-        handover: Handover | None = None,
+        handover: LocalLanes | None = None,
     ) -> None:
         self._own = own
         self.handler = handler
@@ -188,7 +189,7 @@ class Shell:
         self._filter_worker = FilterWorker(self.post)
         self._loop = asyncio.get_running_loop()
         ack_every_ms = 0 if measures is None else min(ACK_EVERY_MS, measures.interval_ms // ACKS_PER_REPORT)
-        self._handover = handover or Handover()
+        self._handover = handover or LocalLanes()
         self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms, handover=self._handover)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self.clients.tick_if_overdue = self._tick_if_overdue
@@ -277,7 +278,7 @@ class Shell:
     # Events and instructions -------------------------------------------------------------------------------------
 
     def dispatch(self, event: Event) -> None:
-        """Pass one event to the state machine, and schedule the Drained event that marks the end of the input."""
+        """Pass one event to the state machine, and schedule the RoundEnded event that marks the end of the input."""
         self.handle(event, perf_counter_ns())
         self._drain_soon()
 
@@ -314,10 +315,10 @@ class Shell:
             self.measures.took(event, time.time_ns() // 1000, perf_counter_ns() - began_ns, decoding_ns)
 
     def input_ended(self, began_ns: int) -> None:
-        """Tell the state machine that a batch of input has ended, by sending it a Drained event now or soon.
+        """Tell the state machine that a batch of input has ended, by sending it a RoundEnded event now or soon.
 
         `began_ns` is when the batch arrived. An idle process is unlikely to have more input, so after brief work it
-        dispatches Drained at once, which saves a callback. Do not call this method while instructions are being
+        dispatches RoundEnded at once, which saves a callback. Do not call this method while instructions are being
         executed.
         """
         now_ns = perf_counter_ns()
@@ -369,7 +370,7 @@ class Shell:
         self._handover.run()
 
     def end_turn(self) -> None:
-        """Pass a Drained event to the state machine, and flush the output."""
+        """Pass a RoundEnded event to the state machine, and flush the output."""
         self.lanes.end_turn()
         if self.is_stopped or self.handler is None:
             return

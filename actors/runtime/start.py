@@ -27,7 +27,7 @@ from actors.monitoring.exporter import Exporter
 from actors.runtime.following import CoordinatorFollower
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
-from actors.runtime.local_lanes import Handover
+from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.node import process_core_wait_ms
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
@@ -44,14 +44,13 @@ from cluster.coordinator.records import State
 from cluster.coordinator.watcher import STALL_MS
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory
-from cluster.membership.member import Machine, Role, make_machine
+from cluster.membership.member import SliceMember, StateMachine, make_machine
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
     COORDINATOR_PEER,
     EXIT_POINT,
     Connect,
-    Drained,
     Event,
     FindHome,
     Instruction,
@@ -61,6 +60,7 @@ from cluster.messages import (
     OutputMarks,
     Peer,
     Received,
+    RoundEnded,
     SessionClosed,
     SessionOpened,
     TakeoverBarrier,
@@ -80,7 +80,7 @@ SLOTS = 2047
 CLOSING_S = 3.0
 
 
-UNTIMED = frozenset({Drained, SessionOpened, SessionClosed, FindHome, TakeoverBarrier})
+UNTIMED = frozenset({RoundEnded, SessionOpened, SessionClosed, FindHome, TakeoverBarrier})
 """Frequent input that needs no exact time. A Tick costs more than any of these."""
 
 
@@ -228,8 +228,8 @@ async def start_role(
     failed: Callable[[BaseException], None],
     client_address: str = "",
     created: Callable[[Shell], None] = lambda _: None,
-    handover: Handover | None = None,
-) -> tuple[Shell, Role, str]:
+    handover: LocalLanes | None = None,
+) -> tuple[Shell, SliceMember, str]:
     """Start a broker process (slice): open its ports, restore its saved data from disk, and join the cluster.
 
     Args:
@@ -303,7 +303,7 @@ async def start_role(
         await shell.stop()
         raise
     join = Join(incarnation, host, lane_port, own[0], os.getpid(), metrics_address, own[1], *shared)
-    role = Role(peer, join, machine, config, measures)
+    role = SliceMember(peer, join, machine, config, measures)
     shell.handler = role
     if may_idle(config):
         shell.idling = Idling(SLICE_TICK_S, getattr(machine, "needs_ticks", lambda: False))
@@ -337,7 +337,9 @@ async def _bind_ports(
     return sdk_address, f"{_named_host(host, lane_host)}:{port}"
 
 
-def _prepare_connection_point(machine: Machine, measures: Measures, config: Config, secret: bytes) -> ConnectionPoint:
+def _prepare_connection_point(
+    machine: StateMachine, measures: Measures, config: Config, secret: bytes
+) -> ConnectionPoint:
     from cluster.connection_point.machine import ConnectionPoint
 
     assert isinstance(machine, ConnectionPoint), "only connection points serve clients"
@@ -455,7 +457,7 @@ async def _open_output(shell: Shell, slot: int, incarnation: int, config: Config
         raise
 
 
-def _series(role: Role, shell: Shell, config: Config) -> Iterator[Series]:
+def _series(role: SliceMember, shell: Shell, config: Config) -> Iterator[Series]:
     measures = role.measures
     assert measures is not None, f"{role.peer} measures nothing"
     gauges = role.gauges() | shell.clients.gauges() | measures.totals() | certificate_gauges(config.lanes)

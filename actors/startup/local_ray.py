@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from actors.process.process_table import Listener, listeners, with_descendants
+from actors.process.process_table import ListeningProcess, listeners, with_descendants
 from actors.startup import interrupting
 from cluster.errors import KittiwakeError
 from cluster.helpers.loopback import is_loopback
@@ -161,7 +161,7 @@ class LocalRay:
             **options,
         )
 
-    def _check_loopback(self, own: set[Listener]) -> None:
+    def _check_loopback(self, own: set[ListeningProcess]) -> None:
         """Raise KittiwakeError if Ray listens on an address other than loopback.
 
         The sockets in `own` are ignored: this process opened them before Ray started.

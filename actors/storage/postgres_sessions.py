@@ -27,8 +27,8 @@ from actors.storage.session_tables import (
     TABLES,
     TOOK,
     TOOK_KEPT,
-    Changes,
     Condition,
+    TableChanges,
     recover,
 )
 from cluster.config import Config
@@ -151,7 +151,7 @@ class PostgresSessions:
             ) from None
 
     def write(self, writes: Sequence[Write]) -> None:
-        changes = Changes(writes, self._used)
+        changes = TableChanges(writes, self._used)
         statements: list[Statement] = []
         for table, condition, rows in changes.deletions():
             statements += self._statements(_delete(table, condition), table, [column for column, _ in condition], rows)

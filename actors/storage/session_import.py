@@ -15,9 +15,9 @@ from cluster.connection_point.journal import (
     DeadLetter,
     Recovered,
     SaveDeliveries,
-    SaveFold,
     SaveListening,
     SaveMark,
+    SaveRule,
     SaveSession,
     Write,
 )
@@ -66,7 +66,7 @@ def _writes(saved: Recovered) -> Iterator[Write]:
         yield from (SaveMark(one.session, *mark) for mark in one.marks)
         yield from (Append(one.session, *segment) for segment in one.segments)
         for number, records in one.folds.items():
-            yield from (SaveFold(one.session, number, [], [record]) for record in records)
+            yield from (SaveRule(one.session, number, [], [record]) for record in records)
     yield from saved.took
     yield from saved.valid
     yield from saved.withdrawals
@@ -79,7 +79,7 @@ def _batches(writes: Iterable[Write]) -> Iterator[list[Write]]:
     size = 0
     for write in writes:
         batch.append(write)
-        values = write.records[0] if isinstance(write, SaveFold) else write
+        values = write.records[0] if isinstance(write, SaveRule) else write
         size += ROW_BYTES + sum(len(value) for value in values if isinstance(value, bytes))
         if size >= BATCH_BYTES:
             yield batch

@@ -26,12 +26,12 @@ from cluster.connection_point.durable.state import decode_state
 from cluster.connection_point.journal import ASIDE
 from cluster.messages.ids import SESSION_MASK
 from cluster.rules.records import HEAD
-from cluster.rules.saved_state import FoldState
+from cluster.rules.saved_state import SavedRuleState
 from cluster.wire.results import PUBLISHER_PREFIX
 
 NAMED = 10
 """How many sessions a report names."""
-_EMITTED: Final = FoldState.__struct_fields__.index("told")
+_EMITTED: Final = SavedRuleState.__struct_fields__.index("told")
 _CONTENTS = {
     SESSIONS: "whole durable sessions",
     FOLD_RECORDS: "rule state",

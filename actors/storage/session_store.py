@@ -32,8 +32,8 @@ from actors.storage.session_tables import (
     TABLES,
     TOOK,
     TOOK_KEPT,
-    Changes,
     Condition,
+    TableChanges,
     recover,
 )
 from cluster.connection_point.durable.entries import decode_entries
@@ -225,7 +225,7 @@ class SessionStore:
 
         Dead letters may be written even if the transaction fails. Retrying the same writes does not duplicate them.
         """
-        changes = Changes(writes, self._used)
+        changes = TableChanges(writes, self._used)
         try:
             if changes.dead_letters and changes.dead_letters != self._added:
                 self._dead_letters.add(changes.dead_letters)

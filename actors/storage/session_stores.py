@@ -13,7 +13,7 @@ from cluster.config import Config
 from cluster.connection_point.journal import Recovered, Write
 
 
-class Sessions(Protocol):
+class StoredSessions(Protocol):
     """The stored sessions, rule state, retained publications and dead letters of one slot."""
 
     is_remote: bool
@@ -33,7 +33,7 @@ class Sessions(Protocol):
     def close(self) -> None: ...
 
 
-def open_sessions(config: Config, slot: int, incarnation: int) -> Sessions:
+def open_sessions(config: Config, slot: int, incarnation: int) -> StoredSessions:
     """Return the store of a connection point, without any I/O."""
     if config.store.url is None:
         return session_store.SessionFiles(config.directory, slot, config.durable.dead_letter_bytes)

@@ -1,6 +1,6 @@
 """The tables that hold a connection point's sessions, in terms that SQLite and PostgreSQL share.
 
-`Changes` reduces the writes of one transaction to their net effect: rows to delete, and then rows to insert or replace.
+`TableChanges` reduces the writes of one transaction to their net effect: rows to delete, and then rows to insert or replace.
 A store therefore needs one statement for each table and kind of change, however many writes there are. `recover` turns
 the rows of all tables back into the state that the connection point loads.
 """
@@ -21,22 +21,22 @@ from cluster.connection_point.journal import (
     EndSession,
     ForgetMarks,
     Recovered,
-    RemoveFold,
     RemovePublisher,
+    RemoveRetained,
+    RemoveRule,
     RemoveSubscription,
-    RemoveValid,
     RemoveWithdrawal,
     SaveBirth,
     SaveDeliveries,
     SavedSession,
-    SaveFold,
     SaveListening,
     SaveMark,
+    SaveRetained,
+    SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveValid,
+    SaveWatermark,
     SaveWithdrawal,
-    Took,
     Write,
 )
 
@@ -72,7 +72,7 @@ _SETTLED: Condition = (("session", "="), ("last", "<="))
 _SETTLED_ASIDE: Condition = (*_SETTLED, ("first", ">="))
 
 
-class Changes:
+class TableChanges:
     """The net effect of a sequence of writes.
 
     The writes are read from last to first. A row is then left out if a write that was read before it has replaced or
@@ -117,7 +117,7 @@ class Changes:
 
     def _add(self, write: Write) -> None:
         # These four come with every message, and a class pattern is slower than this test.
-        if type(write) is Took:
+        if type(write) is SaveWatermark:
             self._put(TOOK, (write.publisher, _blob(write.instance)), write.sequence)
         elif type(write) is SaveSession:
             self._put(SESSIONS, write[:1], write.state)
@@ -136,19 +136,19 @@ class Changes:
 
     def _add_other(self, write: Write) -> None:
         match write:
-            case SaveFold():
+            case SaveRule():
                 session, number, removed, records = write
-                # A SaveFold removes keys and then writes records. Its steps are reversed like the writes, so that the
+                # A SaveRule removes keys and then writes records. Its steps are reversed like the writes, so that the
                 # removal does not suppress the new records.
                 for key, part, record in reversed(records):
                     self._put(FOLD_RECORDS, (session, number, key, part), record)
                 for key in removed:
                     self._delete(FOLD_RECORDS, (session, number, key))
-            case SaveValid():
+            case SaveRetained():
                 self._put(VALID, _publication(write), write.time_us, write.until_us, int(write.settled), write.payload)
                 if write.key:
                     self._put(REPLACING, _publication(write), write.key, write.version)
-            case RemoveValid():
+            case RemoveRetained():
                 self._delete(VALID, _publication(write))
                 self._delete(REPLACING, _publication(write))
             case SaveWithdrawal():
@@ -173,7 +173,7 @@ class Changes:
                 self._put(SUBSCRIPTIONS, write[:2], *write[2:])
             case RemoveSubscription():
                 self._delete(SUBSCRIPTIONS, tuple(write))
-            case RemoveFold():
+            case RemoveRule():
                 self._delete(FOLD_RECORDS, tuple(write))
             case EndSession():
                 for table in (*_OF_SESSION, DELIVERIES):
@@ -214,13 +214,13 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     took, withdrawals = (sorted(read(table), key=itemgetter(-1)) for table in ORDERED)
     keys = {row[:3]: row[3:] for row in read(REPLACING)}
     valid = [
-        SaveValid(row[0], _instance(row[1]), row[2], row[3], row[4], bool(row[5]), row[6], *keys.get(row[:3], ()))
+        SaveRetained(row[0], _instance(row[1]), row[2], row[3], row[4], bool(row[5]), row[6], *keys.get(row[:3], ()))
         for row in read(VALID)
     ]
     valid.sort(key=lambda one: (one.version, one[:3]))  # of publications with the same key, the last one is restored
     return Recovered(
         list(sessions.values()),
-        [Took(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],
+        [SaveWatermark(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],
         valid,
         [SaveWithdrawal(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in withdrawals],
         max((until_us for _, until_us in read(LISTENING)), default=0),
@@ -228,7 +228,7 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     )
 
 
-def _publication(write: SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal) -> Row:
+def _publication(write: SaveRetained | RemoveRetained | SaveWithdrawal | RemoveWithdrawal) -> Row:
     return write.publisher, _blob(write.instance), write.sequence
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from actors.storage.session_stores import Sessions
+from actors.storage.session_stores import StoredSessions
 from actors.storage.waiting import StoreWait
 from cluster.messages import Store
 
@@ -32,7 +32,7 @@ class Writer:
 
     def __init__(
         self,
-        store: Sessions,
+        store: StoredSessions,
         *,
         stored: Callable[[int], None],
         failed: Callable[[BaseException], None],

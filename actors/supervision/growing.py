@@ -13,7 +13,7 @@ from typing import Any
 from actors.supervision.spares import in_own_thread
 from autoscaler.decision import Decision
 from autoscaler.inputs.signals import Signals
-from autoscaler.nodes import Demand, Fleet, FleetNode, NodePlanner, Reclaim, Release
+from autoscaler.nodes import Demand, Fleet, FleetNode, NodePlanner, Reclaim, ReleaseNode
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
 from cluster.config.machines import processes_fitting
@@ -125,8 +125,8 @@ class Growth:
         self._measure_foreign()
         before = planner.decisions[-1] if planner.decisions else None
         for one in planner.tick(now_s, signals, self.fleet(), decision, acting=acting):
-            if isinstance(one, Release | Reclaim):
-                action = "release" if isinstance(one, Release) else "undo"
+            if isinstance(one, ReleaseNode | Reclaim):
+                action = "release" if isinstance(one, ReleaseNode) else "undo"
                 if error := ask("drain", {"action": action, "node": one.node}).error:
                     planner.refused(error)
         last = planner.decisions[-1]

@@ -20,7 +20,7 @@ from actors.storage.full_disk import is_disk_full
 from cluster.uplink.dating import Boot, Times
 from cluster.uplink.outbox import ROW_BYTES
 from cluster.uplink.retained import DESTINATION
-from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, State, Waiting
+from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, OutboxState, Waiting
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 FORMAT = 5
@@ -68,9 +68,9 @@ def _repair(database: sqlite3.Connection, _: Findings) -> str:
     saved, encode = dict(database.execute("SELECT name, value FROM state")), msgspec.msgpack.encode
     batches = database.execute("SELECT readings FROM numbered")
     left = {one.sequence: one for (batch,) in batches for one in _decode_numbered(batch)}
-    state = State(instance=secrets.randbits(63), acknowledged=min(left, default=1) - 1)
+    state = OutboxState(instance=secrets.randbits(63), acknowledged=min(left, default=1) - 1)
     if "state" in saved:
-        state = msgspec.msgpack.decode(saved["state"], type=State)
+        state = msgspec.msgpack.decode(saved["state"], type=OutboxState)
     state.last_sequence = max([state.last_sequence, *left])
     database.execute("DELETE FROM numbered")
     if numbers := range(state.acknowledged + 1, state.last_sequence + 1):  # they must stay consecutive
@@ -100,7 +100,9 @@ LAYOUT = Layout(
     _repair,
     {
         _NUMBERED: lambda row: _decode_numbered(row[1]),
-        _STATE: lambda row: msgspec.msgpack.decode(row[1], type={"state": State, "times": Times}.get(row[0], Any)),
+        _STATE: lambda row: msgspec.msgpack.decode(
+            row[1], type={"state": OutboxState, "times": Times}.get(row[0], Any)
+        ),
     },
     checked_on_read=(_WAITING, _RETAINED, _REFUSED),
 )

@@ -20,7 +20,7 @@ import msgspec
 from aiohttp import web
 
 from actors.web import users
-from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, ActiveAlarms, AlarmLog, Result, alarms_of
+from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, ActiveAlarms, AlarmLog, AlarmResult, alarms_of
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
@@ -73,7 +73,7 @@ class ConditionAlarms:
         self._body, self._body_s = b"", -math.inf
         self._answered.clear()
 
-    async def active(self) -> tuple[str, Collection[Result]]:
+    async def active(self) -> tuple[str, Collection[AlarmResult]]:
         """Return the state (`live`, `loading` or `unavailable`), and the results that started the active alarms."""
         self._wanted_s = time.monotonic()
         self._wanted.set()
@@ -211,7 +211,7 @@ class ConditionAlarms:
                 active.add(result)
                 self._log.add(result)
 
-    def _result(self, one: Notification) -> Result | None:
+    def _result(self, one: Notification) -> AlarmResult | None:
         """Convert a notification, or return None if it neither starts nor ends an alarm."""
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._quantities is None:
@@ -219,7 +219,9 @@ class ConditionAlarms:
         return for_map(result, one, self._columns, self._quantities)
 
 
-def for_map(result: Result, one: Notification, columns: ReadingColumns, quantities: Collection[str]) -> Result:
+def for_map(
+    result: AlarmResult, one: Notification, columns: ReadingColumns, quantities: Collection[str]
+) -> AlarmResult:
     """Replace a result's attributes by what the map shows of them."""
     station = one.attributes.get(columns.station)
     is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
@@ -239,7 +241,7 @@ def results_filter(names: list[str] | None = None) -> str:
     return str(named & F["what"].in_([*STARTS, *ENDS, *DISCARDS]))
 
 
-def result_of(one: Notification) -> Result | None:
+def result_of(one: Notification) -> AlarmResult | None:
     """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
     if not one.publisher.startswith(PUBLISHER_PREFIX):
         return None  # any client can publish the attribute `condition`, but none has such an id
@@ -247,4 +249,4 @@ def result_of(one: Notification) -> Result | None:
     if attributes.get(NAME_ATTRIBUTE) != name or (one.what == "left" and "since" not in attributes):
         return None  # a `left` without `since` is about a ranking
     key = str(attributes.get("key", ""))
-    return Result(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, payload=one._payload)
+    return AlarmResult(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, payload=one._payload)

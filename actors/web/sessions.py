@@ -37,7 +37,7 @@ class AccessDenied(KittiwakeError):
 
 
 @dataclass(slots=True)
-class Session:
+class WebSession:
     request: LoginRequest
     login: LoggedIn
     ends_s: float
@@ -45,7 +45,7 @@ class Session:
     version: int
     """The version of the users against which the credentials were last checked."""
     checked_s: float
-    partner: Session | None = None
+    partner: WebSession | None = None
     """The session that the same login has opened on the other page."""
 
     @property
@@ -53,7 +53,7 @@ class Session:
         return self.login.permission.user
 
 
-class Sessions:
+class WebSessions:
     """Issues and validates session tokens. `authorise` raises AccessDenied for a login that may not have a session."""
 
     def __init__(
@@ -62,7 +62,7 @@ class Sessions:
         self._client_id, self._listener = f"/{client}", listener
         self._users = users
         self._authorise = authorise
-        self._sessions: dict[str, Session] = {}  # oldest first
+        self._sessions: dict[str, WebSession] = {}  # oldest first
 
     async def log_in(self, user: str, password: str, address: str) -> str:
         """Return the token of a new session. Raises AccessDenied, or RefusedError if the caller should try again."""
@@ -74,10 +74,10 @@ class Sessions:
         if len(own) >= SESSIONS_PER_USER or len(self._sessions) >= SESSIONS_MAX:
             self.discard(next(iter(own or self._sessions)))
         token = secrets.token_urlsafe(32)
-        self._sessions[token] = Session(request, login, ends_s, version, time.monotonic())
+        self._sessions[token] = WebSession(request, login, ends_s, version, time.monotonic())
         return token
 
-    async def join(self, other: Sessions, other_token: str) -> str:
+    async def join(self, other: WebSessions, other_token: str) -> str:
         """Extend a new login on the other page to this one. Return its token, or "" if this page refuses the user."""
         first, gate = other._sessions[other_token], await self._users.gate()
         # A user whose `listeners` exclude this page must not be counted as a failed login.
@@ -91,7 +91,7 @@ class Sessions:
         first.partner, self._sessions[token].partner = self._sessions[token], first
         return token
 
-    async def find(self, token: str, users_age_s: float = 0.0) -> Session | None:
+    async def find(self, token: str, users_age_s: float = 0.0) -> WebSession | None:
         """Return a token's session, or None if it is unknown or has ended. Raises RefusedError like `log_in`.
 
         `users_age_s` is how long a change of the users may go unnoticed.
@@ -131,4 +131,4 @@ class Sessions:
         return outcome
 
 
-CONSOLE_SESSIONS = web.AppKey("console_sessions", Sessions)
+CONSOLE_SESSIONS = web.AppKey("console_sessions", WebSessions)

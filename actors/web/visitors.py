@@ -34,7 +34,7 @@ from actors.web.api.logins import USERS_AGE_S
 from actors.web.city import MapView, about_response
 from actors.web.guard import visitor_address
 from actors.web.history import history_of
-from actors.web.sessions import CONSOLE_SESSIONS, AccessDenied, Session, Sessions
+from actors.web.sessions import CONSOLE_SESSIONS, AccessDenied, WebSession, WebSessions
 from actors.web.site import Site
 from actors.web.users import MAP_CLIENT, KnownUsers, Visitor
 from cluster.client import Client
@@ -102,7 +102,7 @@ class _Visitors:
         self._settings = site.config.web
         self.about = About(self._settings)
         self.users = KnownUsers(site.config)
-        self._sessions = Sessions(self.users, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
+        self._sessions = WebSessions(self.users, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
         self._views: dict[tuple[str, GuestLogin | None], _UserView] = {}
         self._tasks = asyncio.TaskGroup()
         self.public = MapView(site, self.about, Visitor(self.users, self._settings.user))
@@ -162,7 +162,7 @@ class _Visitors:
             return self._settings.login
         return "optional" if self._site.local and not (await self.users.gate(USERS_AGE_S)).is_open else "none"
 
-    async def _session(self, request: web.Request) -> Session | None:
+    async def _session(self, request: web.Request) -> WebSession | None:
         token = request.cookies.get(_cookie_name(request))
         try:
             return await self._sessions.find(token, USERS_AGE_S) if token else None
@@ -180,7 +180,7 @@ class _Visitors:
 
     # Views -------------------------------------------------------------------------------------------------------
 
-    async def admit(self, request: web.Request) -> Session | None:
+    async def admit(self, request: web.Request) -> WebSession | None:
         """Return a request's session, or None if it may see the public map. Raises an HTTP error otherwise."""
         session = await self._session(request)
         if session is None:
@@ -224,7 +224,7 @@ class _Visitors:
         if request.transport is not None:
             request.transport.abort()
 
-    def _has_space_for(self, session: Session) -> bool:
+    def _has_space_for(self, session: WebSession) -> bool:
         """Return whether the session's user has a view or may open one. At the limit, an idle view is closed for it."""
         if (session.user, session.login.guest) in self._views or len(self._views) < VIEWS_MAX:
             return True
@@ -234,7 +234,7 @@ class _Visitors:
         return bool(idle)
 
     @contextlib.contextmanager
-    def _view_of(self, session: Session) -> Iterator[_UserView]:
+    def _view_of(self, session: WebSession) -> Iterator[_UserView]:
         key = session.user, session.login.guest
         own = self._views.get(key) or self._open_view(*key)
         own.password = session.request.password
@@ -291,7 +291,7 @@ def _refuse_anonymous(login: LoggedIn) -> None:
         raise AccessDenied(WRONG)
 
 
-def _view_id(session: Session) -> str:
+def _view_id(session: WebSession) -> str:
     permission = session.login.permission
     terms = [permission.user, permission.receives, permission.past]
     return hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]

@@ -33,7 +33,7 @@ The initial backoff is the policy's `block_s`.
 CHANGED = 2.0
 
 
-class Trial(NamedTuple):
+class ScaleOutTrial(NamedTuple):
     """A scale-out from `size` to `grown` processes whose benefit has not been measured yet."""
 
     begun_s: float
@@ -75,7 +75,7 @@ class Effectiveness:
 
     def __init__(self, guards: Guards) -> None:
         self._guards = guards
-        self._trials: dict[str, Trial] = {}
+        self._trials: dict[str, ScaleOutTrial] = {}
         self.blocks: dict[str, Block] = {}
         """The scale-out bans by layer, imposed when adding processes did not help.
 
@@ -105,7 +105,7 @@ class Effectiveness:
         if times <= 1 and busy >= BUSY and targets.keys() - {PARTITIONS} == {layer}:
             # The measurements have overruled the model. Without a promise, such growth would never be checked.
             promised, times = before * size / grown, grown / size
-        self._trials[layer] = Trial(now_s, layer, size, grown, before, promised, done, times, rate)
+        self._trials[layer] = ScaleOutTrial(now_s, layer, size, grown, before, promised, done, times, rate)
 
     def evaluate(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:
         """Evaluate completed scale-outs, and return a note for the operator about each finding.
@@ -199,7 +199,7 @@ class Effectiveness:
         return None
 
 
-def _gain(trial: Trial, scene: Scene) -> float | None:
+def _gain(trial: ScaleOutTrial, scene: Scene) -> float | None:
     """Return the fraction of the predicted gain that a scale-out achieved, or None if it cannot be measured."""
     layer = trial.layer
     busy, rate = scene.history.busiest(layer), scene.rate

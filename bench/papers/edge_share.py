@@ -17,7 +17,7 @@ from typing import Any
 
 from actors.edge.broker import single_process_broker
 from actors.edge.settings import load_edge_settings
-from actors.edge.site import Site
+from actors.edge.site import LocalUplink
 from bench.papers.measuring import Reading
 from bench.papers.state_filters import crossings
 from cluster.client import Client, Subscription, connect
@@ -75,7 +75,7 @@ async def _edge() -> AsyncIterator[tuple[Client, Subscription]]:
             uplink = {"upstream": city.url, "privacy": {"readings": high, "results": list(conditions)}}
             file = {"data_directory": "edge", "conditions": conditions, **uplink, **PORTS}
             await asyncio.to_thread(Path(path).write_text, json.dumps(file))
-            site = Site(load_config(path), load_edge_settings(path), path)
+            site = LocalUplink(load_config(path), load_edge_settings(path), path)
             async with (
                 single_process_broker(site.config) as edge,
                 site.running(lambda _: None),

@@ -16,7 +16,7 @@ from cluster.config import FoldingSettings
 from cluster.language import parse
 from cluster.language.context import NO_CONTEXT
 from cluster.rules.lexer import SECOND
-from cluster.rules.rows import FoldBudget, FoldLimits
+from cluster.rules.rows import RuleBudget, RuleLimits
 from cluster.rules.subscription import read_subscription
 from cluster.rules.trial import Trial
 
@@ -70,6 +70,6 @@ def _delivered(subscription: str, readings: list[Reading]) -> list[Reading]:
     text, rule = read_subscription(subscription)
     assert rule is not None
     defaults, matches = FoldingSettings(), parse(text).matches
-    limits = FoldLimits(defaults.keys, defaults.parts, defaults.forget_s * SECOND)
-    trial = Trial(rule, 0, limits, FoldBudget(defaults.client_keys, defaults.client_bytes), NO_CONTEXT)
+    limits = RuleLimits(defaults.keys, defaults.parts, defaults.forget_s * SECOND)
+    trial = Trial(rule, 0, limits, RuleBudget(defaults.client_keys, defaults.client_bytes), NO_CONTEXT)
     return [one for one in readings if matches(one) for _ in trial.take(one)]

@@ -14,7 +14,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from actors.runtime.local_lanes import Handover
+from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.start import start_coordinator, start_role
 from actors.supervision.processes import leave
 from bench.common.process import run
@@ -22,7 +22,7 @@ from bench.sweep.clients import SweepError
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import StoredState
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import CONNECTION_POINT, Peer, Users
 
 HOST = "127.0.0.1"
@@ -76,7 +76,7 @@ async def _coordinate(config: Config, secret: bytes, users: bytes, pipe: Connect
 async def _serve(
     slices: dict[Peer, int], config: Config, secret: bytes, address: tuple[str, int], pipe: Connection
 ) -> None:
-    handover, roles = Handover(), {}
+    handover, roles = LocalLanes(), {}
     for peer, incarnation in slices.items():
         _, roles[peer.layer], _ = await start_role(
             peer, incarnation, config, secret, host=HOST, coordinator=address, failed=leave, handover=handover
@@ -128,7 +128,7 @@ class Processes:
         self.call(len, hosts)  # fails at once if a slice cannot start
         _answer(self._coordinator)
 
-    def call(self, function: Callable[[dict[str, Role]], object], hosts: Iterable[Peer]) -> None:
+    def call(self, function: Callable[[dict[str, SliceMember]], object], hosts: Iterable[Peer]) -> None:
         """Run a function in these processes. It receives a process's slices by layer."""
         pipes = [self._pipes[host] for host in hosts]
         for pipe in pipes:

@@ -51,7 +51,6 @@ from cluster.messages import (
     Changed,
     ChangeSubscriptions,
     Commit,
-    Drained,
     EpochDone,
     Event,
     Flush,
@@ -69,6 +68,7 @@ from cluster.messages import (
     Relay,
     Renew,
     Retire,
+    RoundEnded,
     Run,
     Send,
     Settled,
@@ -116,7 +116,7 @@ class AccessPoint:
     def handle(self, event: Event) -> list[Instruction]:
         if isinstance(event, Received):
             self._received(event.peer, event.message)
-        elif isinstance(event, Drained):
+        elif isinstance(event, RoundEnded):
             self._send_batch()
         elif isinstance(event, LaneUp) and event.peer.layer == CONNECTION_POINT:
             self._linked.add(event.peer.slot)

@@ -13,7 +13,7 @@ from typing import Final
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition, Part
 from cluster.rules.keys import ALL_BUCKETS
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.wire.results import PART_SEPARATOR, PUBLISHER_PREFIX
 
 NUMBERS_APART: Final = 10**9
@@ -70,7 +70,7 @@ def why_undivided(definition: Definition) -> str:
 
 @lru_cache(maxsize=2048)
 def _why_undivided(rule: str) -> str:
-    query = parse_query(rule, WIDEST_LIMITS)
+    query = parse_rule(rule, WIDEST_LIMITS)
     if query.per is None or not query.per.parts:
         return "it needs all keys"
     if query.waits_for_gateways:

@@ -10,7 +10,7 @@ from cluster.conditions.definition import digest
 from cluster.errors import RefusedError
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.rules.spans import Months
 
 GATEWAYS_GAUGE, SUMMARISING_GAUGE = "condition_gateways:", "condition_summarising:"
@@ -24,7 +24,7 @@ def check_place(definition: Definition) -> None:
 
 
 def _obstacle(definition: Definition) -> str:
-    query = parse_query(definition.rule, WIDEST_LIMITS)
+    query = parse_rule(definition.rule, WIDEST_LIMITS)
     if query.rule in ("when", "silent"):
         return "it is an alarm. To run an alarm on a gateway, add it to `conditions` in that edge's file"
     if query.rule != "show" or not isinstance(query.every, int | Months):

@@ -27,7 +27,7 @@ from cluster.language.text import tree_of_text
 from cluster.language.tree import attributes_of
 from cluster.messages import Definition
 from cluster.rules.keys import AttributeKey, GridCell, key_of_values
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.wire.content import take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
 from cluster.wire.results import (
@@ -76,7 +76,7 @@ class ResultWriter:
     def __init__(self, definition: Definition, limits: ResultLimits) -> None:
         self._definition = definition
         self._limits = limits
-        self._query = parse_query(definition.rule, limits.filters)
+        self._query = parse_rule(definition.rule, limits.filters)
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
         self._per = sorted(per_attributes(definition))

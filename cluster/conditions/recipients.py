@@ -12,7 +12,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.language.tree import And, Comparison, Membership, Or, Tree, attributes_of
 from cluster.messages import Definition
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.rules.subscription import read_subscription
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE
 
@@ -21,7 +21,7 @@ _NEVER, _MAYBE, _ALWAYS = range(3)
 
 def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) -> dict[str, bool]:
     """Return the sinks whose filter can select the condition's alarms, each with whether it selects all of them."""
-    query = parse_query(definition.rule, WIDEST_LIMITS)
+    query = parse_rule(definition.rule, WIDEST_LIMITS)
     known = {NAME_ATTRIBUTE: definition.name, SEVERITY_ATTRIBUTE: definition.severity}
     starts = [known | {"what": what} for what, part in (("entered", query.when), ("silent", query.silent)) if part]
     found = {}

@@ -88,7 +88,7 @@ class RemoveSubscription(NamedTuple):
     number: int
 
 
-class SaveFold(NamedTuple):
+class SaveRule(NamedTuple):
     """Update the saved state of a subscription's rule."""
 
     session: int
@@ -99,7 +99,7 @@ class SaveFold(NamedTuple):
     """The rule state records to insert or replace, as (key, part number, encoded data)."""
 
 
-class RemoveFold(NamedTuple):
+class RemoveRule(NamedTuple):
     """Delete the saved state of a subscription's rule."""
 
     session: int
@@ -138,7 +138,7 @@ class DiscardAside(NamedTuple):
     upto: int
 
 
-class Took(NamedTuple):
+class SaveWatermark(NamedTuple):
     """Save a publisher's sequence number, for deduplication after a restart.
 
     It is the last one whose notifications are on disk.
@@ -150,13 +150,13 @@ class Took(NamedTuple):
 
 
 class RemovePublisher(NamedTuple):
-    """Delete the sequence number that `Took` has saved, because the publisher instance is finished."""
+    """Delete the sequence number that `SaveWatermark` has saved, because the publisher instance is finished."""
 
     publisher: str
     instance: int
 
 
-class SaveValid(NamedTuple):
+class SaveRetained(NamedTuple):
     """Insert or replace a retained publication, identified by (publisher, instance, sequence).
 
     `settled`, `key` and `version` have the same meaning as in the store of valid publications (`retained/store.py`).
@@ -175,7 +175,7 @@ class SaveValid(NamedTuple):
     version: int = 0
 
 
-class RemoveValid(NamedTuple):
+class RemoveRetained(NamedTuple):
     """Delete a retained publication that has expired, was replaced or withdrawn, or has moved elsewhere."""
 
     publisher: str
@@ -220,21 +220,21 @@ OfSession = (
     | EndSession
     | SaveSubscription
     | RemoveSubscription
-    | SaveFold
-    | RemoveFold
+    | SaveRule
+    | RemoveRule
     | Append
     | Discard
     | DiscardAside
 )
-OfValid = SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal
-Write = OfSession | OfValid | Took | RemovePublisher | SaveListening | SaveBirth | DeadLetter
+OfRetained = SaveRetained | RemoveRetained | SaveWithdrawal | RemoveWithdrawal
+Write = OfSession | OfRetained | SaveWatermark | RemovePublisher | SaveListening | SaveBirth | DeadLetter
 
 UNGATED: frozenset[type] = frozenset({
     # Queues, rule state and watermarks change with every delivery. The publication's acknowledgement and the
     # notification wait for them. A request that changes such state calls `close_gate`.
-    SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveFold, SaveMark, Took, DeadLetter,
+    SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveRule, SaveMark, SaveWatermark, DeadLetter,
     # The publisher's acknowledgement waits for these. Live delivery does not, so that it continues on a full disk.
-    SaveValid, RemoveValid, SaveWithdrawal,
+    SaveRetained, RemoveRetained, SaveWithdrawal,
     # Undoing these restores a record that is no longer needed, or delays a timer.
     ForgetMarks, RemovePublisher, RemoveWithdrawal, SaveListening,
     # Sparkplug births have QoS 0, and a node repeats its birth when a crash has disconnected it.
@@ -263,8 +263,8 @@ class Recovered(NamedTuple):
     """The state that a connection point reads back from its database file when it starts."""
 
     sessions: list[SavedSession]
-    took: list[Took]
-    valid: list[SaveValid]
+    took: list[SaveWatermark]
+    valid: list[SaveRetained]
     withdrawals: list[SaveWithdrawal]
     """The records of withdrawn retained publications, from oldest to newest."""
     listening_us: int = 0

@@ -23,7 +23,7 @@ from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.limit_watch import LimitWatch
 from cluster.connection_point.inspection.session_totals import SessionTotals
-from cluster.connection_point.migration.arrivals import Arrivals
+from cluster.connection_point.migration.arrivals import ConnectionArrivals
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
@@ -45,7 +45,6 @@ from cluster.messages import (
     ClientFull,
     ClientPassable,
     ClientReads,
-    Drained,
     Event,
     FilterParsed,
     Flush,
@@ -57,6 +56,7 @@ from cluster.messages import (
     Log,
     PastRead,
     Received,
+    RoundEnded,
     Send,
     Settled,
     Stored,
@@ -115,7 +115,7 @@ class ConnectionPoint:
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
         )
-        self._arrivals = Arrivals(parts, self._turns, self._mqtt.arrivals, self._forwarded.new_number)
+        self._arrivals = ConnectionArrivals(parts, self._turns, self._mqtt.arrivals, self._forwarded.new_number)
         self._totals = SessionTotals(parts.table)
         self.limit_watch = LimitWatch(config, parts)
         self._conditions = RunningConditions(
@@ -162,7 +162,7 @@ class ConnectionPoint:
         """Handle one event, and return the resulting instructions in order."""
         parts = self.parts
         match event:
-            case Drained():  # the first five are hot, and patterns with arguments are slow
+            case RoundEnded():  # the first five are hot, and patterns with arguments are slow
                 self._end_round(is_rested=event.rested)
             case Received():
                 self._peer_messages.take(event.peer, event.message)
@@ -232,7 +232,7 @@ class ConnectionPoint:
         # Any event can produce output for MQTT clients, so it is flushed here and not in each case.
         if self._mqtt.pending:
             self._mqtt.flush()
-            if type(event) is Drained and (
+            if type(event) is RoundEnded and (
                 parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
             ):
                 self._out.append(Again())  # the flush has freed credit or queued work after the round ended

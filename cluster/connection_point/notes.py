@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
-from cluster.connection_point.journal import Recovered, RemoveValid, SaveValid
+from cluster.connection_point.journal import Recovered, RemoveRetained, SaveRetained
 from cluster.wire.mqtt_state import DetachedPublication, GuestLogin
 
 PublicationId = tuple[str, int, int]
@@ -39,15 +39,15 @@ Note = TypeVar("Note", DueWill, OlderValues)
 _decode = msgspec.msgpack.Decoder(DueWill | OlderValues).decode
 
 
-def save_note(about: PublicationId, note: DueWill | OlderValues) -> SaveValid:
-    return SaveValid(*remove_note(about), time_us=0, until_us=0, settled=False, payload=msgspec.msgpack.encode(note))
+def save_note(about: PublicationId, note: DueWill | OlderValues) -> SaveRetained:
+    return SaveRetained(*remove_note(about), time_us=0, until_us=0, settled=False, payload=msgspec.msgpack.encode(note))
 
 
-def remove_note(about: PublicationId) -> RemoveValid:
-    return RemoveValid(about[0], about[1], -about[2])
+def remove_note(about: PublicationId) -> RemoveRetained:
+    return RemoveRetained(about[0], about[1], -about[2])
 
 
-def is_note(row: SaveValid) -> bool:
+def is_note(row: SaveRetained) -> bool:
     return row.sequence < 0
 
 

@@ -12,7 +12,7 @@ from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.availability import Availability
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
-from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.drop_reports import DropReports
@@ -26,8 +26,8 @@ from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.client_moves import ClientMoves
 from cluster.connection_point.migration.connection_sender import ConnectionSender
-from cluster.connection_point.migration.release import Release
-from cluster.connection_point.migration.rule_moves import FoldMoves
+from cluster.connection_point.migration.release import ConnectionRelease
+from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.migration.shedding import Shedding
@@ -42,18 +42,18 @@ from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
 from cluster.connection_point.retained.initial_delivery import InitialDelivery
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.rules.conditions.requests import ConditionRequests
 from cluster.connection_point.rules.retirement import Retirement
-from cluster.connection_point.rules.rule_resumption import FoldResumption
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.rule_resumption import RuleResumption
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import new_counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from cluster.connection_point.subscribing.filter_checker import FilterChecker
@@ -110,7 +110,7 @@ class Parts:
         # Persistent state.
         self.payloads = payload_reader(config)
         self.births = Births(membership, channel, journal, self.payloads.sparkplug)
-        folds = self.folds = Folds(
+        folds = self.folds = RuleRunner(
             clock=clock,
             membership=membership,
             table=table,
@@ -134,7 +134,7 @@ class Parts:
         )
 
         # The path from clients to access points.
-        validity = self.validity = Validity(
+        validity = self.validity = RetainedService(
             slot=slot, incarnation=incarnation, config=config, send=channel.send, journal=journal
         )
         folds.retained_fills = validity.store.fills
@@ -161,7 +161,7 @@ class Parts:
             channel=channel,
             listing=self.source_directory,
         )
-        changes = self.changes = Changes(
+        changes = self.changes = PendingChanges(
             membership=membership,
             table=table,
             out=out,
@@ -195,7 +195,7 @@ class Parts:
             changes=changes,
             folds=folds,
         )
-        resumption = self.fold_resumption = FoldResumption(table, folds, divisions)
+        resumption = self.fold_resumption = RuleResumption(table, folds, divisions)
         departure = self.client_departure = ClientDeparture(
             clock=clock,
             membership=membership,
@@ -205,7 +205,7 @@ class Parts:
             validity=validity,
             divisions=divisions,
         )
-        sessions = self.sessions = Sessions(
+        sessions = self.sessions = SessionFactory(
             config=config,
             clock=clock,
             membership=membership,
@@ -270,7 +270,7 @@ class Parts:
         wills = self.held_wills = HeldWills(
             config, clock, out, gate, self.detached_publishers, finished, journal, mqtt_sessions
         )
-        release = self.release = Release(clock, membership, counters, connections, publication_intake, wills)
+        release = self.release = ConnectionRelease(clock, membership, counters, connections, publication_intake, wills)
         self.session_sender = SessionSender(
             clock=clock,
             membership=membership,
@@ -408,7 +408,7 @@ class Parts:
             folds=folds,
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
-        self.fold_moves = FoldMoves(
+        self.fold_moves = RuleMoves(
             membership=membership,
             table=table,
             channel=channel,

@@ -13,7 +13,7 @@ from cluster.connection_point.durable.operator_requests import change_sessions
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained, part_for
-from cluster.connection_point.migration.arrivals import Arrivals
+from cluster.connection_point.migration.arrivals import ConnectionArrivals
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.conditions.running import RunningConditions
@@ -29,8 +29,8 @@ from cluster.messages import (
     AskBrokerMetrics,
     AwaitClient,
     BirthsDeclared,
-    BringSession,
     BrokerMetrics,
+    CancelMove,
     Changed,
     ChangeSessions,
     ClientBegan,
@@ -40,19 +40,15 @@ from cluster.messages import (
     CutDone,
     Definitions,
     Deliver,
+    DisconnectClients,
     DivertClients,
-    Drain,
     EpochEnd,
     EpochEnded,
     Explain,
     Explained,
-    FoldsTaken,
     FromClient,
-    HandFolds,
-    HandSession,
     HomeFound,
     Install,
-    KeepSession,
     ListClients,
     ListUnreadPayloads,
     ListUsage,
@@ -61,6 +57,7 @@ from cluster.messages import (
     PasswordsVerified,
     Peer,
     Prepare,
+    PrepareMove,
     PublishersFinished,
     Rebuild,
     Recover,
@@ -71,6 +68,7 @@ from cluster.messages import (
     Resume,
     Retire,
     RetireDevice,
+    RulesTaken,
     SeenLately,
     Send,
     Serve,
@@ -79,6 +77,8 @@ from cluster.messages import (
     TakeoverBarrier,
     ToClient,
     TraceClient,
+    TransferRules,
+    TransferSession,
     Users,
     slot_of,
 )
@@ -108,7 +108,7 @@ class PeerMessages:
         conditions: RunningConditions,
         retire: Callable[[int], None],
         forwarded: ForwardedClients,
-        arrivals: Arrivals,
+        arrivals: ConnectionArrivals,
         metrics: Callable[[int, AboutMetrics], None],
         reload: Callable[[Reload], None],
     ) -> None:
@@ -212,7 +212,7 @@ class PeerMessages:
                 parts.takeovers.received(message)
             case Install() | Prepare() | Commit() | Abort() | Retire() | EpochEnd() | Recover() | Rebuild() | Resume():
                 self._change_view(peer, message)
-            case MoveClients() | AdmitPublishers() | Serve() | Drain():
+            case MoveClients() | AdmitPublishers() | Serve() | DisconnectClients():
                 self._change_service(message)
             case Explain() | ListClients() | ListUnreadPayloads() | TraceClient() | ChangeSessions() | ListUsage():
                 self._answer_operator(peer, message)
@@ -279,7 +279,7 @@ class PeerMessages:
                 parts.interest.serve()
                 parts.availability.serve()
                 self._forwarded.serve()
-            case Drain(is_leaving):
+            case DisconnectClients(is_leaving):
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
                 parts.journal.tick()  # no other tick may follow
@@ -353,14 +353,14 @@ class PeerMessages:
             case ExpectClients(slot, addresses):
                 if self._membership.is_beside(slot):
                     self._out.append(DivertClients(slot, addresses))
-            case HandFolds():
+            case TransferRules():
                 parts.fold_moves.receive(sender, content)
-            case FoldsTaken():
+            case RulesTaken():
                 parts.fold_moves.taken(content)
             case AboutHandover():
                 if not parts.divisions.received(content):
                     parts.session_sender.received(sender, content)
-            case BringSession() | HandSession() | KeepSession():
+            case PrepareMove() | TransferSession() | CancelMove():
                 parts.session_receiver.received(sender, content)
             case _:
                 parts.validity.received(sender, content, leaving=parts.client_departure.moving is not None)

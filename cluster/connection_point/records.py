@@ -12,7 +12,7 @@ from cluster.connection_point.clients.endpoint import ClientEndpoint
 from cluster.connection_point.clients.trace_buffer import Trace
 from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
-from cluster.connection_point.delivery.queue.outbox import Outbox, Position
+from cluster.connection_point.delivery.queue.outbox import MemoryQueue, Position
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.past.replay import Replay
@@ -38,11 +38,11 @@ from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
 
 if TYPE_CHECKING:
-    from cluster.connection_point.rules.rule_subscription import FoldedSubscription
+    from cluster.connection_point.rules.rule_subscription import RuleSubscription
 
 TURN_US = 1000
 """The processing time that one client gets per scheduling round, in approximate CPU microseconds."""
-NO_OUTBOX = Outbox(window=1, flight_bytes=1, queue_messages=1, queue_bytes=1, frame_bytes=1)
+NO_OUTBOX = MemoryQueue(window=1, flight_bytes=1, queue_messages=1, queue_bytes=1, frame_bytes=1)
 """The outbox of all durable sessions. It stays empty, because they have their own queues."""
 _FIRST_IS_LIVE = np.arange(64) == 0
 """The mask that the sessions share for as long as they have used no subscription number but 0."""
@@ -306,7 +306,7 @@ class Session:
     key: ClientKey
     instance: int
     access_point: Peer
-    outbox: Outbox
+    outbox: MemoryQueue
     queue: SessionQueue = field(init=False)
     durable: DurableSession | None = field(default=None, init=False)
     permission: Permission = EVERYTHING_ALLOWED
@@ -324,7 +324,7 @@ class Session:
     stalled_ms: int | None = None
     """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
-    folds: dict[int, FoldedSubscription[Session]] = field(default_factory=dict)
+    folds: dict[int, RuleSubscription[Session]] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
     knows_shared_rules: bool = False

@@ -23,7 +23,7 @@ def expected_slots(config: Config) -> tuple[Peer, ...]:
     return tuple(Peer(layer, slot) for plural, layer in PLURALS.items() for slot in range(sizes[plural]))
 
 
-class Arrivals:
+class ProcessArrivals:
     """Registers broker processes as they join and connect, and stops those that the coordinator does not expect."""
 
     def __init__(

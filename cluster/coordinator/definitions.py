@@ -20,7 +20,7 @@ from cluster.messages.conditions import ConditionState, PartReport
 from cluster.rules.carrying import can_carry
 from cluster.rules.expression import is_stateful
 from cluster.rules.needs import value_needs
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.users.document import UsersDocument, decode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission, permission_in
 from cluster.wire.results import EXPIRED, SHARED_PREFIX
@@ -176,7 +176,7 @@ class DefinitionList:
 
     def _pause(self, one: Definition) -> None:
         reason = f"user {one.user!r} is disabled, or its role does not allow this"
-        query = parse_query(one.rule, WIDEST_LIMITS)
+        query = parse_rule(one.rule, WIDEST_LIMITS)
         if one.has_state and can_carry(query, query):
             self._put(replace(one, state="paused", reason=reason, first_receives=one.first_receives or one.receives))
         else:
@@ -272,7 +272,7 @@ def _is_same(one: Definition, other: Definition) -> bool:
 def _keeps_state(former: Definition, wanted: Definition) -> bool:
     if _is_same(former, wanted):
         return True
-    old, new = (parse_query(one.rule, WIDEST_LIMITS) for one in (former, wanted))
+    old, new = (parse_rule(one.rule, WIDEST_LIMITS) for one in (former, wanted))
     # `since` and a new `warm` ask for the stored publications, and so does a `warm` that may find more than the state
     # has. Only `silent` keeps the newest reading of every key.
     is_warm = wanted.past.startswith("warm") and (wanted.past, wanted.filter) == (former.past, former.filter)
@@ -282,7 +282,7 @@ def _keeps_state(former: Definition, wanted: Definition) -> bool:
 
 
 def _attributes_read(one: Definition) -> frozenset[str]:
-    return attributes_of(accepted_tree(one.filter)).union(value_needs(parse_query(one.rule, WIDEST_LIMITS)))
+    return attributes_of(accepted_tree(one.filter)).union(value_needs(parse_rule(one.rule, WIDEST_LIMITS)))
 
 
 def _with_owner(wanted: Definition, former: Definition) -> Definition:

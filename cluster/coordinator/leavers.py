@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
-from cluster.messages import CONNECTION_POINT, Drain, MoveClients, Peer, Send
+from cluster.messages import CONNECTION_POINT, DisconnectClients, MoveClients, Peer, Send
 
 
 class Leavers:
@@ -96,7 +96,7 @@ class Leavers:
         self._deadline_ms = None
         for peer, record in sorted(shared.records.items()):
             if record.moving and not record.emptied:
-                shared.out.append(Send(peer, Drain(only_this_one=True)))
+                shared.out.append(Send(peer, DisconnectClients(only_this_one=True)))
 
     def stop_departed(self) -> None:
         """Stop the processes that have finished leaving, unless a membership change or a recovery is in progress."""

@@ -29,7 +29,7 @@ from typing import Any
 import msgspec
 
 from cluster.config import Config
-from cluster.coordinator.arrivals import Arrivals
+from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
@@ -78,7 +78,7 @@ from cluster.messages import (
     DefinitionsInForce,
     DeviceRetired,
     Died,
-    Drain,
+    DisconnectClients,
     DurableEnded,
     DurableHomes,
     DurableMoved,
@@ -167,7 +167,7 @@ class Coordinator:
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)
         recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
-        arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
+        arrivals = self._arrivals = ProcessArrivals(shared, config, roster, steps, recoveries)
         if cold and shared.view is not None:
             sharing.regroup()
         self._splitting = Splitting(shared, config, operations, scaling) if sharing.placement == "auto" else None
@@ -386,7 +386,11 @@ class Coordinator:
         self._shared.state = State.STOPPING
         for peer, record in self._shared.records.items():
             record.is_closing = peer.layer == CONNECTION_POINT
-        return [Send(peer, Drain()) for peer, record in sorted(self._shared.records.items()) if record.is_closing]
+        return [
+            Send(peer, DisconnectClients())
+            for peer, record in sorted(self._shared.records.items())
+            if record.is_closing
+        ]
 
     @property
     def has_closed_clients(self) -> bool:

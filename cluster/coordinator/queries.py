@@ -68,7 +68,7 @@ class TraceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass(slots=True)
-class Query:
+class OperatorQuery:
     """An operator query that is waiting for replies from connection points.
 
     `waits` holds those connection points, and `join` merges their replies.
@@ -85,7 +85,7 @@ class Queries:
     """Tracks up to OPEN_MAX pending operator queries."""
 
     def __init__(self) -> None:
-        self._open: dict[int, Query] = {}
+        self._open: dict[int, OperatorQuery] = {}
         self._asked = 0
 
     def ask(
@@ -126,7 +126,7 @@ class Queries:
             if trouble is not None:
                 raise TargetError(f"{peer}, which knows the answer, cannot be asked: it is {trouble}")
         self._asked += 1
-        self._open[self._asked] = Query(operator, set(holders), now_ms + ANSWER_MS, _joined_facts)
+        self._open[self._asked] = OperatorQuery(operator, set(holders), now_ms + ANSWER_MS, _joined_facts)
         return [
             Send(peer, Explain(self._asked, client, number, why.publisher, why.sequence))
             for peer, client in sorted(holders.items())
@@ -178,7 +178,7 @@ class Queries:
         if not asked:
             return [Send(operator, Answer(msgspec.json.encode(join([])), ""))]
         self._asked = query.question
-        self._open[self._asked] = Query(operator, asked, now_ms + ANSWER_MS, join)
+        self._open[self._asked] = OperatorQuery(operator, asked, now_ms + ANSWER_MS, join)
         return [Send(peer, query) for peer in sorted(asked)]
 
     def _check_limit(self) -> None:

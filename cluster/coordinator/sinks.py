@@ -30,7 +30,7 @@ def sink_signature(name: str, sink: Sink, config: Config) -> str:
     return hashlib.sha256(repr(settings).encode()).hexdigest()[:32]
 
 
-class Report(msgspec.Struct):
+class SinksReport(msgspec.Struct):
     revision: str
     """Identifies the settings in use: "" for those of the configuration, otherwise those of a reload."""
     sinks: dict[str, dict[str, Any]]
@@ -44,7 +44,7 @@ class SinkReports:
             name: {"state": "starting" if one.enabled else "disabled", "signature": sink_signature(name, one, config)}
             for name, one in config.sinks.items()
         }
-        self._report = Report("", rows)
+        self._report = SinksReport("", rows)
         self._heard_ms = 0
         self._retries: set[str] = set()
         self._push: tuple[Mapping[str, Any], int] | None = None
@@ -80,7 +80,7 @@ class SinkReports:
         orders = {}
         if report is not None:
             orders["retry"], self._retries = sorted(self._retries), set()
-            self._report, self._heard_ms = msgspec.convert(report, Report), now_ms
+            self._report, self._heard_ms = msgspec.convert(report, SinksReport), now_ms
             self._record_queues()
         self._heard_ms = self._heard_ms or now_ms
         silent_ms = now_ms - self._heard_ms

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.coordinator.arrivals import Arrivals
+from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.queries import Queries
@@ -42,7 +42,7 @@ class SliceWatcher:
         leavers: Leavers,
         steps: Steps,
         recoveries: Recoveries,
-        arrivals: Arrivals,
+        arrivals: ProcessArrivals,
     ) -> None:
         self._shared = shared
         self._queries = queries

@@ -30,7 +30,7 @@ Each connection point must get at least this many notifications per delivered pu
 _I64 = np.dtype("<i8")
 
 
-class Part(NamedTuple):
+class NotificationShare(NamedTuple):
     """One connection point's share of a batch's notifications."""
 
     slot: int
@@ -40,7 +40,7 @@ class Part(NamedTuple):
     """The notifications as packed arrays: the fields `run` to `numbers` of the Deliver message."""
 
 
-Joined = tuple[dict[int, int], list[Part]]
+Joined = tuple[dict[int, int], list[NotificationShare]]
 """The merged match results of one batch.
 
 The fields are the number of delivered publications per run, and each connection point's notifications.
@@ -211,7 +211,7 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
         strict=True,
     )
     parts = zip(slots[client_bounds[:-1]].tolist(), tables, notifications, strict=True)
-    return matched, [Part(slot, runs, (*table, *own)) for slot, (runs, table), own in parts]
+    return matched, [NotificationShare(slot, runs, (*table, *own)) for slot, (runs, table), own in parts]
 
 
 def _tables(

@@ -36,7 +36,7 @@ from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherK
 from cluster.exit_point.matched import matched_places
 from cluster.exit_point.rounds import MATCHED, UNMATCHED, OpenRounds
 from cluster.exit_point.settlement import Settlement, settled_before
-from cluster.exit_point.shares import Share, combined
+from cluster.exit_point.shares import BatchShare, combined
 from cluster.exit_point.written import Written
 from cluster.messages import (
     ACCESS_POINT,
@@ -53,7 +53,6 @@ from cluster.messages import (
     CutBarrier,
     Deliver,
     Delivered,
-    Drained,
     EpochDone,
     EpochEnded,
     Event,
@@ -80,6 +79,7 @@ from cluster.messages import (
     Recover,
     Result,
     Retire,
+    RoundEnded,
     Run,
     SealOutput,
     Send,
@@ -105,7 +105,7 @@ class EpochStream:
 
     `shares` holds the waiting batches by their first sequence number.
     """
-    shares: dict[int, Share] = field(default_factory=dict)
+    shares: dict[int, BatchShare] = field(default_factory=dict)
     end: int | None = None
     """The sequence number just past the end of the stream, or None until it is known.
 
@@ -127,7 +127,7 @@ class ExitPoint:
         self._streams: defaultdict[tuple[int, int], EpochStream] = defaultdict(EpochStream)  # by epoch and access point
         self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()
         self._homes: set[int | None] = set()  # those that have occurred in the keys of `_publishers`
-        self._gathered: list[Share] = []  # complete and in order, to be released together
+        self._gathered: list[BatchShare] = []  # complete and in order, to be released together
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
         self._since = 0
         self._settlement = Settlement(incarnation)
@@ -153,7 +153,7 @@ class ExitPoint:
             else:
                 self._release_gathered()
                 self._received(event.peer, event.message)
-        elif isinstance(event, Drained):
+        elif isinstance(event, RoundEnded):
             if self._gathered:
                 self._release_gathered()
             if self._handover is not None and self._handover.step(self._out):
@@ -255,7 +255,7 @@ class ExitPoint:
         share = stream.shares.get(result.sequence)
         if share is None:
             count = sum([run.count for run in result.runs])
-            share = stream.shares[result.sequence] = Share(result.expect, unpacked(result.runs), count)
+            share = stream.shares[result.sequence] = BatchShare(result.expect, unpacked(result.runs), count)
         assert matcher.slot in share.expect, f"{matcher} answers, {sorted(share.expect)} were asked"
         share.results[matcher.slot] = result
         self._advance(key)
@@ -289,7 +289,7 @@ class ExitPoint:
         for share in combined(gathered):
             self._release(share)
 
-    def _release(self, share: Share) -> None:
+    def _release(self, share: BatchShare) -> None:
         results = [share.results[slot] for slot in sorted(share.results)]
         # An earlier reading of these publishers may still be tracked in a round. It needs its own state now, so that
         # the new acknowledgements queue behind it.
@@ -425,7 +425,7 @@ class ExitPoint:
                 return
 
     def _write(
-        self, share: Share, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
+        self, share: BatchShare, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
     ) -> None:
         """Append matched publications to the on-disk log.
 

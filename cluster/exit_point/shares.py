@@ -21,7 +21,7 @@ COMBINED_BYTES = 256 << 10
 
 
 @dataclass(slots=True)
-class Share:
+class BatchShare:
     """An exit point's part of a batch, with the results received so far from the matchers in `expect`."""
 
     expect: Collection[int]
@@ -30,9 +30,9 @@ class Share:
     results: dict[int, Result] = field(default_factory=dict)
 
 
-def combined(shares: list[Share]) -> Iterator[Share]:
+def combined(shares: list[BatchShare]) -> Iterator[BatchShare]:
     """Yield complete shares of one epoch in the same order, with adjacent ones concatenated."""
-    group: list[Share] = []
+    group: list[BatchShare] = []
     members: dict[int, GroupMember] = {}
     total = 0
     for share in shares:
@@ -49,14 +49,14 @@ def combined(shares: list[Share]) -> Iterator[Share]:
         yield _concatenated(group)
 
 
-def _concatenated(shares: list[Share]) -> Share:
+def _concatenated(shares: list[BatchShare]) -> BatchShare:
     if len(shares) == 1:
         return shares[0]
     *firsts, count = accumulate([share.count for share in shares], initial=0)
     runs = [run for share in shares for run in share.runs]
     by_partition = zip(*[[share.results[slot] for slot in sorted(share.results)] for share in shares], strict=True)
     results = dict(enumerate(_result(some, firsts, runs) for some in by_partition))
-    return Share(results.keys(), runs, count, results)
+    return BatchShare(results.keys(), runs, count, results)
 
 
 def _result(results: Sequence[Result], firsts: list[int], runs: list[Run]) -> Result:

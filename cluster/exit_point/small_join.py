@@ -13,7 +13,7 @@ from functools import partial
 from itertools import accumulate, chain, groupby, repeat
 from operator import attrgetter
 
-from cluster.exit_point.join import Joined, Part
+from cluster.exit_point.join import Joined, NotificationShare
 from cluster.exit_point.matched import Found, merge
 from cluster.exit_point.shared_groups import keep_one_member, members_of
 from cluster.messages import SESSION_BITS, Result, Run, slot_of
@@ -38,7 +38,7 @@ def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[i
             (hits,) = answers
             matched, run, sequence = _located(runs, unpack(UINT32, hits.matched))
             columns = (run, sequence, hits.lengths, hits.payload, *_by_client(hits, clients))
-            return matched, [Part(clients[0] >> SESSION_BITS, list(matched), columns)]
+            return matched, [NotificationShare(clients[0] >> SESSION_BITS, list(matched), columns)]
     if size > MERGED_MAX:
         return None
     found = merge(answers)
@@ -53,7 +53,9 @@ def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[i
     return _located(runs, places)[0], parts
 
 
-def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: dict[int, list[int]]) -> Part:
+def _part(
+    runs: list[Run], found: Found, slot: int, clients: list[int], rows: dict[int, list[int]]
+) -> NotificationShare:
     """Build the notifications for one connection point. `rows` maps each client to its batch positions."""
     notified = [place for client in clients for place in rows[client]]
     numbers = [found[place][1][client] for client in clients for place in rows[client]]
@@ -71,7 +73,7 @@ def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: di
         pack(UINT32, [len(one) // 4 for one in numbers]),
         b"".join(numbers),
     )
-    return Part(slot, list(matched), columns)
+    return NotificationShare(slot, list(matched), columns)
 
 
 def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:

@@ -46,7 +46,7 @@ Progress = Literal[
 ]
 
 
-class Verdict(NamedTuple):
+class DeliveryOutcome(NamedTuple):
     """A delivery status code and its human-readable explanation."""
 
     code: str
@@ -88,20 +88,20 @@ def judged(facts: WhyFacts, attributes: Mapping[str, Any], sequence: int | None)
     return document
 
 
-def absent(facts: WhyFacts) -> Verdict | None:
+def absent(facts: WhyFacts) -> DeliveryOutcome | None:
     """Return the verdict for an unknown client or subscription, or None if both exist."""
     subscriber = facts.get("subscriber")
     if subscriber is None:
-        return Verdict("unknown_client", "no such client is logged in")
+        return DeliveryOutcome("unknown_client", "no such client is logged in")
     if subscriber["subscription"] is None:
         count = subscriber["subscriptions"]
-        return Verdict(
+        return DeliveryOutcome(
             "unknown_subscription", f"{subscriber['client_id']!r} has no such subscription among its {count}"
         )
     return None
 
 
-def verdict(facts: WhyFacts, matches: bool, sequence: int, *, permitted: bool = True) -> Verdict:
+def verdict(facts: WhyFacts, matches: bool, sequence: int, *, permitted: bool = True) -> DeliveryOutcome:
     """Return the delivery status of the publication that `facts` describes.
 
     Args:
@@ -113,7 +113,7 @@ def verdict(facts: WhyFacts, matches: bool, sequence: int, *, permitted: bool = 
         return missing
     publisher = facts.get("publisher", {})
     if "rejected" in publisher:
-        return Verdict("rejected", publisher["rejected"])
+        return DeliveryOutcome("rejected", publisher["rejected"])
     subscriber = facts["subscriber"]
     subscription = subscriber["subscription"]
     assert subscription is not None, "`absent` has checked it"
@@ -123,38 +123,46 @@ def verdict(facts: WhyFacts, matches: bool, sequence: int, *, permitted: bool = 
     if notification is not None and subscription["number"] in notification["numbers"]:
         found = _on_its_way(subscriber, subscription, notification)
         if not matches or not permitted:
-            return Verdict(found.code, f"{found.detail}; the filter has changed since, or the given attributes differ")
+            return DeliveryOutcome(
+                found.code, f"{found.detail}; the filter has changed since, or the given attributes differ"
+            )
         return found
     if not matches:
-        return Verdict("not_matching", "the filter does not hold for it")
+        return DeliveryOutcome("not_matching", "the filter does not hold for it")
     if not permitted:
-        return Verdict("not_permitted", f"the subscriber's user receives only {subscription['permission']}")
+        return DeliveryOutcome("not_permitted", f"the subscriber's user receives only {subscription['permission']}")
     # The subscription should match, but has no record of this publication. The remaining checks look for a reason, and
     # `not_seen` is left if none can be shown.
     taken_us = notification["taken_us"] if notification is not None else publisher.get("taken_us")
     asked_us = subscription["asked_us"]
     if taken_us is not None and asked_us is not None and taken_us < asked_us:
         seconds = (asked_us - taken_us) / 1e6
-        return Verdict(
+        return DeliveryOutcome(
             "before_subscription", f"accepted {seconds:.3f} s before the client asked for it, or for its present filter"
         )
     if taken_us is not None and taken_us < subscription.get("context_us", 0):
         seconds = (subscription["context_us"] - taken_us) / 1e6
-        return Verdict("before_subscription", f"accepted {seconds:.3f} s before the client set its present context")
+        return DeliveryOutcome(
+            "before_subscription", f"accepted {seconds:.3f} s before the client set its present context"
+        )
     if notification is not None:
-        return Verdict(
+        return DeliveryOutcome(
             "not_seen",
             "the client got it for other subscriptions only; this one was not in force yet, or the attributes are not "
             "what it had",
         )
     published = publisher.get("published")
     if "acknowledged" in publisher and (published is None or sequence > published):
-        return Verdict("not_published", f"the publisher's last sequence is {0 if published is None else published}")
+        return DeliveryOutcome(
+            "not_published", f"the publisher's last sequence is {0 if published is None else published}"
+        )
     if "acknowledged" in publisher and sequence > publisher["acknowledged"]:
-        return Verdict("under_way", f"acknowledged up to {publisher['acknowledged']} so far")
+        return DeliveryOutcome("under_way", f"acknowledged up to {publisher['acknowledged']} so far")
     if not subscription["confirmed"]:
-        return Verdict("before_subscription", "the subscription is not in force yet")
-    return Verdict("not_seen", "too old to be on record, or its publisher or the session has restarted or moved since")
+        return DeliveryOutcome("before_subscription", "the subscription is not in force yet")
+    return DeliveryOutcome(
+        "not_seen", "too old to be on record, or its publisher or the session has restarted or moved since"
+    )
 
 
 def progress_of(subscriber: SubscriberFacts, notification: NotificationFacts) -> Progress:
@@ -174,26 +182,26 @@ def progress_of(subscriber: SubscriberFacts, notification: NotificationFacts) ->
 
 def _on_its_way(
     subscriber: SubscriberFacts, subscription: SubscriptionFacts, notification: NotificationFacts
-) -> Verdict:
+) -> DeliveryOutcome:
     waiting = f"{subscriber['queued']} wait for the client"
     match progress_of(subscriber, notification):
         case "consumed":
-            return Verdict("consumed", "the client has reported it as consumed")
+            return DeliveryOutcome("consumed", "the client has reported it as consumed")
         case "sent":
             waits = subscriber["sent"] - subscriber["consumed"]
-            return Verdict("delivered", f"written to the client's socket; {waits} are not reported as consumed")
+            return DeliveryOutcome("delivered", f"written to the client's socket; {waits} are not reported as consumed")
         case "skipped":
             rule, reason = subscription["rule"], notification["skipped"]
-            return Verdict("skipped", f"skipped by the rule {rule!r} ({reason}): {notification['detail']}")
+            return DeliveryOutcome("skipped", f"skipped by the rule {rule!r} ({reason}): {notification['detail']}")
         case "folded":
-            return Verdict("folded", f"taken by the rule {subscription['rule']!r}: {notification['detail']}")
+            return DeliveryOutcome("folded", f"taken by the rule {subscription['rule']!r}: {notification['detail']}")
         case "dropped":
-            return Verdict("dropped", f"removed from the client's queue: {notification['reason']}")
+            return DeliveryOutcome("dropped", f"removed from the client's queue: {notification['reason']}")
         case "disconnected":
-            return Verdict("queued", f"{waiting}, which is not connected")
+            return DeliveryOutcome("queued", f"{waiting}, which is not connected")
         case "not_reading":
-            return Verdict("queued", f"{waiting}, which does not read its socket")
+            return DeliveryOutcome("queued", f"{waiting}, which does not read its socket")
         case "queued":
-            return Verdict("queued", waiting)
+            return DeliveryOutcome("queued", waiting)
         case "waiting_for_credit":
-            return Verdict("waiting_for_credit", f"{waiting}, which has yet to consume what it was sent")
+            return DeliveryOutcome("waiting_for_credit", f"{waiting}, which has yet to consume what it was sent")

@@ -49,7 +49,6 @@ from cluster.messages import (
     Batch,
     Commit,
     CutBarrier,
-    Drained,
     EpochDone,
     Event,
     Flush,
@@ -67,6 +66,7 @@ from cluster.messages import (
     Recover,
     Result,
     Retire,
+    RoundEnded,
     Run,
     SeenLately,
     Send,
@@ -132,7 +132,7 @@ class Matcher:
     def handle(self, event: Event) -> list[Instruction]:
         if type(event) is Received and type(batch := event.message) is Batch:  # hot, and class patterns are slow
             return self._match(event.peer, batch) if batch.epoch >= self._recovered else []
-        if type(event) is Drained:
+        if type(event) is RoundEnded:
             if event.rested:
                 self._step()
         elif type(event) is Received:

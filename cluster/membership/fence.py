@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import (
     ClientClosed,
     ClientConnected,
@@ -45,7 +45,7 @@ CLOSE_MS = 1_000
 class Fence:
     """Wraps a connection point's Role in a cluster with a store. It has no effect until the machines are known."""
 
-    def __init__(self, role: Role, config: Config) -> None:
+    def __init__(self, role: SliceMember, config: Config) -> None:
         assert isinstance(role.machine, ConnectionPoint), f"{role.peer} has no clients"
         self._role = role
         self._parts = role.machine.parts

@@ -62,11 +62,11 @@ DOWNSTREAM = {
 OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
 """The message and event types that concern cluster membership.
 
-`Role` handles them, in addition to or instead of the layer's state machine.
+`SliceMember` handles them, in addition to or instead of the layer's state machine.
 """
 
 
-class Machine(Protocol):
+class StateMachine(Protocol):
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event and return the resulting instructions, in order."""
         ...
@@ -74,7 +74,7 @@ class Machine(Protocol):
     def gauges(self) -> dict[str, int]: ...
 
 
-def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> Machine:
+def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> StateMachine:
     """Create the state machine for a broker process. The two large ones are imported only when needed.
 
     Args:
@@ -92,7 +92,7 @@ def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"")
     return kinds[peer.layer](peer.slot, incarnation, config)
 
 
-class Role:
+class SliceMember:
     """Wraps the state machine of a broker process (slice), and handles that process's cluster membership.
 
     Args:
@@ -101,7 +101,7 @@ class Role:
     """
 
     def __init__(
-        self, peer: Peer, join: Join, machine: Machine, config: Config, measures: Measures | None = None
+        self, peer: Peer, join: Join, machine: StateMachine, config: Config, measures: Measures | None = None
     ) -> None:
         self.peer = peer
         self.machine = machine

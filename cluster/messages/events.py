@@ -117,7 +117,7 @@ class Tick(NamedTuple):
     """
 
 
-class Drained(NamedTuple):
+class RoundEnded(NamedTuple):
     """No more input is pending, so the state machine should flush its batches."""
 
     rested: bool = True
@@ -298,5 +298,5 @@ Event = (
     | ClientFull
     | ClientFree
     | Tick
-    | Drained
+    | RoundEnded
 )

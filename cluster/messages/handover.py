@@ -8,7 +8,7 @@ SharedMatch = tuple[int, str, int, int]
 """A subscription's number, and the publisher, instance and sequence of a publication."""
 
 
-class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=7, gc=False):
+class PrepareMove(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=7, gc=False):
     """Step 1 of a session migration: asks the receiver to open the session's subscriptions.
 
     Both connection points then get the session's notifications.
@@ -29,7 +29,7 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     """The fields of the client's `GuestLogin`, by which the offline session follows changes of its role."""
 
 
-class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
+class TransferSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
     """Step 2 of a session migration: the stored data. Once it is on disk, the receiver owns the session."""
 
     handover: int
@@ -48,7 +48,7 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     brings_socket: bool = False
     """Whether the client's connection is on its way to the receiver too."""
     given: list[SharedMatch] = []
-    """What the session's shared subscriptions have received since BringSession."""
+    """What the session's shared subscriptions have received since PrepareMove."""
     away_ms: int | None = None
     """How long the client has been offline, which counts towards its will delay and expiry. None restarts both."""
 
@@ -61,22 +61,22 @@ class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     word: str
     """The status of the migration.
 
-    busy     the receiver cannot decide yet, so repeat BringSession later
-    held     the matchers have the subscriptions, so HandSession can follow
+    busy     the receiver cannot decide yet, so repeat PrepareMove later
+    held     the matchers have the subscriptions, so TransferSession can follow
     taken    the receiver now owns the session
     refused  the receiver is also departing, so try another connection point
-    unknown  the receiver has no record of this attempt, so restart with BringSession
+    unknown  the receiver has no record of this attempt, so restart with PrepareMove
     """
 
 
-class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=10, gc=False):
+class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=10, gc=False):
     """Cancel a session migration: the receiver closes the subscriptions that it opened for this attempt."""
 
     handover: int
     client_id: str
 
 
-class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
+class TransferRules(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
     """Transfers the state of a migrating client's subscription rules to its new session.
 
     `former` is the old session, and `successor` the new one.
@@ -89,8 +89,8 @@ class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     state: bytes
 
 
-class FoldsTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
-    """Confirms receipt of a migrating client's rule state (HandFolds), even if no session expects it."""
+class RulesTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
+    """Confirms receipt of a migrating client's rule state (TransferRules), even if no session expects it."""
 
     former: int
 
@@ -116,4 +116,4 @@ class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     addresses: list[str]
 
 
-AboutSession = HandFolds | FoldsTaken | BringSession | HandSession | AboutHandover | KeepSession
+AboutSession = TransferRules | RulesTaken | PrepareMove | TransferSession | AboutHandover | CancelMove

@@ -115,7 +115,7 @@ class RestAccepting(NamedTuple):
 class Again(NamedTuple):
     """Schedule another call of the state machine, which has unfinished work.
 
-    The call is a Drained event, and follows the events that are already pending.
+    The call is a RoundEnded event, and follows the events that are already pending.
     """
 
     rest: bool = False

@@ -117,7 +117,7 @@ class ClientsMoved(Message, frozen=True, array_like=True, tag=66, gc=False):
     """The number of the MoveClients request, or 0 if the sender's removal has been cancelled since."""
 
 
-class Drain(Message, frozen=True, array_like=True, tag=30, gc=False):
+class DisconnectClients(Message, frozen=True, array_like=True, tag=30, gc=False):
     """Coordinator to connection points: the cluster is shutting down, so disconnect all clients with a Bye frame."""
 
     only_this_one: bool = False
@@ -146,7 +146,7 @@ MembershipMessage = (
     | MoveClients
     | Emptied
     | ClientsMoved
-    | Drain
+    | DisconnectClients
     | ClientsClosed
     | Witnesses
 )

@@ -9,7 +9,7 @@ from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
 from cluster.messages.handover import AboutOffer, AboutSession, ExpectClients, OfferClient
 from cluster.messages.interest import AboutInterest
-from cluster.messages.retained import AboutValid
+from cluster.messages.retained import AboutRetained
 
 
 class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=50, gc=False):
@@ -50,7 +50,7 @@ class BirthsDeclared(msgspec.Struct, frozen=True, array_like=True, tag_field="co
 
 AboutRules = SharedRuleSkipped | FindProgress | FoundProgress
 Relayed = (
-    AboutValid
+    AboutRetained
     | AboutSession
     | AboutClient
     | AboutMetrics

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 
-class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class RetainedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A retained publication and its remaining lifetime."""
 
     publisher: str
@@ -34,7 +34,7 @@ class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The sequences of the publisher's earlier values for the key that may still arrive live."""
 
 
-class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):
+class FindRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):
     """Request the retained publications that match a filter."""
 
     query: int
@@ -45,11 +45,11 @@ class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     """The reply waits until its keyed publications after this one have been delivered live. None means no wait."""
 
 
-class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=2, gc=False):
-    """One page of the retained publications that match a FindValid query, in order."""
+class FoundRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=2, gc=False):
+    """One page of the retained publications that match a FindRetained query, in order."""
 
     query: int
-    publications: list[ValidPublication]
+    publications: list[RetainedPublication]
     upto: tuple[str, int, int] | None
     """The cursor for the next page, unless `ended` is set."""
     ended: bool
@@ -62,13 +62,13 @@ class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """How long the page has waited for publications that were in flight."""
 
 
-class ValidSearches(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=60, gc=False):
+class RetainedSearches(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=60, gc=False):
     """A batch of search requests and result pages for one connection point."""
 
-    messages: list[FindValid | FoundValid]
+    messages: list[FindRetained | FoundRetained]
 
 
-class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
+class WithdrawRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
     """Withdraw the retained publication with this sequence number, for the given publisher instances (None for all)."""
 
     query: int
@@ -77,7 +77,7 @@ class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     sequence: int
 
 
-class WithdrawnValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=4, gc=False):
+class WithdrawnRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=4, gc=False):
     """Confirms a withdrawal: the sender no longer retains the publication, and will not retain it again."""
 
     query: int
@@ -88,14 +88,14 @@ class WithdrawnValid(msgspec.Struct, frozen=True, array_like=True, tag_field="co
     """
 
 
-class TakeValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):
+class TakeRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):
     """A departing connection point asks the receiver to take over these retained publications."""
 
     query: int
-    publications: list[ValidPublication]
+    publications: list[RetainedPublication]
 
 
-class TakenValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=6, gc=False):
+class TakenRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=6, gc=False):
     """The reply to a request to take over retained publications. `taken` is false if the replier is also departing."""
 
     query: int
@@ -143,7 +143,7 @@ class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     """Whether the sender knows of an uplink that needs notices of removed publications."""
 
 
-class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
+class ReplaceRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
     """Announces new retained publications by key, so that the receiver deletes its older ones with those keys."""
 
     query: int
@@ -151,8 +151,8 @@ class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     """(key, version, publisher, instance, sequence) of each new publication; (key, version, "", 0, 0) clears a key."""
 
 
-class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):
-    """Confirms that the retained publications named in a ReplaceValid message were replaced.
+class ReplacedRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):
+    """Confirms that the retained publications named in a ReplaceRetained message were replaced.
 
     `higher` lists the exceptions: keys that already hold a newer publication.
     """
@@ -160,19 +160,19 @@ class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     query: int
     higher: list[tuple[str, KeyHolder]]
     may_have_copy: bool = False
-    """Whether a peer may have a copy of a retained publication that the sender deleted. ReplaceValid is then resent."""
+    """Whether a peer may have a copy of a retained publication that the sender deleted. ReplaceRetained is then resent."""
 
 
-AboutValid = (
-    FindValid
-    | FoundValid
-    | ValidSearches
-    | WithdrawValid
-    | WithdrawnValid
-    | TakeValid
-    | TakenValid
+AboutRetained = (
+    FindRetained
+    | FoundRetained
+    | RetainedSearches
+    | WithdrawRetained
+    | WithdrawnRetained
+    | TakeRetained
+    | TakenRetained
     | FindKeys
     | FoundKeys
-    | ReplaceValid
-    | ReplacedValid
+    | ReplaceRetained
+    | ReplacedRetained
 )

@@ -17,7 +17,7 @@ from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import Attribute
 from cluster.ngsi.errors import NgsiError, unsupported
 from cluster.ngsi.rendering import Form, rendered, selected
-from cluster.ngsi.subscription import Http, HttpCustom, Notify, Subscription
+from cluster.ngsi.subscription import Http, HttpCustom, NotificationSettings, Subscription
 
 MACROS_MAX: Final = 256
 INSERTED_CHARACTERS: Final = 256 << 10
@@ -81,7 +81,7 @@ def notification_request(subscription: Subscription, change: Change) -> Request:
     return request._replace(headers={name: value for name, value in headers.items() if value})
 
 
-def _attributes(notify: Notify, change: Change) -> dict[str, Attribute]:
+def _attributes(notify: NotificationSettings, change: Change) -> dict[str, Attribute]:
     attributes: dict[str, Attribute] = {}
     for name in notify.attrs or ("*",):
         if found := selected(change.entity, (name,)):

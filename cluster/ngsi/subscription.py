@@ -52,7 +52,7 @@ class Subject(Fields, frozen=True):
     condition: Condition | None = None
 
 
-class Notify(Fields, frozen=True):
+class NotificationSettings(Fields, frozen=True):
     """A subscription's `notification` field."""
 
     http: Http | None = None
@@ -78,7 +78,7 @@ class Definition(Fields, frozen=True):
     """The part of a subscription that its owner writes. `throttling` is in seconds."""
 
     subject: Subject
-    notification: Notify
+    notification: NotificationSettings
     description: Annotated[str, Meta(max_length=1024)] = ""
     status: Literal["active", "inactive", "oneshot"] = "active"
     expires: str = ""
@@ -152,7 +152,7 @@ def parse_definition(body: object, former: Definition | None = None) -> Definiti
     return msgspec.structs.replace(definition, expires=expires)
 
 
-def _check_notify(notify: Notify) -> None:
+def _check_notify(notify: NotificationSettings) -> None:
     if (notify.http is None) == (notify.http_custom is None):
         raise NgsiError("notification needs either http or httpCustom")
     if notify.attrs and notify.except_attrs:

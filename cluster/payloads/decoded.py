@@ -1,6 +1,6 @@
 """What the payload decoders return, and the limits that they share.
 
-A decoder returns a *document*: a scalar, a list or a dict as in JSON, or a `Batch` for the formats that carry a
+A decoder returns a *document*: a scalar, a list or a dict as in JSON, or a `DecodedReadings` for the formats that carry a
 sequence of readings.
 """
 
@@ -87,7 +87,7 @@ class Measured(NamedTuple):
         return found
 
 
-class Batch(NamedTuple):
+class DecodedReadings(NamedTuple):
     """The readings of one payload, in payload order."""
 
     readings: list[Measured]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from cluster.payloads.decoded import Batch, UndecodableError
+from cluster.payloads.decoded import DecodedReadings, UndecodableError
 from cluster.payloads.flattening import Collector, named_values
 from cluster.payloads.mapping import child, time_and_position
 from cluster.payloads.rules import TopicMeaning
@@ -33,7 +33,7 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
     kind = type(content)
     if kind is dict:
         collector.add_members(content.items())
-    elif kind is Batch:
+    elif kind is DecodedReadings:
         newest, count = _add_batch(collector, content), len(content.readings)
         document = document if meaning.root else newest
         if content.skipped and not count and is_sparkplug_topic(topic):
@@ -54,7 +54,7 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
     return document, problem, count
 
 
-def _add_batch(collector: Collector, batch: Batch) -> dict[str, Any]:
+def _add_batch(collector: Collector, batch: DecodedReadings) -> dict[str, Any]:
     """Add the newest values of a batch and return them. Queue its readings, unless these values are all there is."""
     readings, newest = batch.readings, batch.newest()
     collector.skip("", UNDECODED, batch.skipped)

@@ -20,7 +20,7 @@ from cluster.payloads.decoded import (
     BROKEN,
     DECODED_BYTES,
     VALUES_MAX,
-    Batch,
+    DecodedReadings,
     UndecodableError,
     check_readings,
     check_size,
@@ -114,7 +114,7 @@ def _bounded_text(payload: bytes) -> str:
     return to_text(payload)
 
 
-def _decode_senml(payload: bytes) -> Batch:
+def _decode_senml(payload: bytes) -> DecodedReadings:
     return senml.resolve_pack(decode_cbor(payload) if "cbor" in binary_candidates(payload) else _decode_json(payload))
 
 
@@ -173,5 +173,5 @@ def _has_names(document: Any) -> bool:
     return (type(first) is dict and any(type(key) is str for key in first)) or senml.is_pack(document)
 
 
-def _has_number(batch: Batch) -> bool:
+def _has_number(batch: DecodedReadings) -> bool:
     return any(type(value) is not str and value == value for one in batch.readings for _, value in one.values)

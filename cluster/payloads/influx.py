@@ -10,7 +10,7 @@ import re
 from typing import Any, Final
 
 from cluster.helpers.timestamps import seconds_at
-from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, check_count
+from cluster.payloads.decoded import BROKEN, DecodedReadings, Measured, Pairs, check_count
 from cluster.payloads.text import number_of
 
 _STRING: Final = r'"(?:[^"\\]|\\[\s\S])*"'
@@ -33,7 +33,7 @@ def looks_like_lines(text: str) -> bool:
     return "=" in text and _START.match(text, 0, 4096) is not None
 
 
-def decode_lines(text: str) -> Batch:
+def decode_lines(text: str) -> DecodedReadings:
     """Decode each line into a reading. The tags are its source. Raises TooLargeError."""
     check_count(text.count("\n") + text.count(","))
     readings, skipped, copies = [], 0, set()
@@ -53,7 +53,7 @@ def decode_lines(text: str) -> Batch:
         tags: Pairs = [(name, _unescaped(value)) for name, value in _pairs(found[2])]
         time_s = seconds_at(number_of(found[4])) if found[4] else None
         readings.append(Measured([("measurement", measurement), *fields], tags, time_s))
-    return Batch(readings, skipped, frozenset(copies))
+    return DecodedReadings(readings, skipped, frozenset(copies))
 
 
 def _pairs(text: str) -> list[tuple[str, str]]:

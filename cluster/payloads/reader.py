@@ -22,7 +22,7 @@ from msgspec import Meta
 from cluster.helpers.empty import NO_SET
 from cluster.payloads.decoded import (
     DECODED_BYTES,
-    Batch,
+    DecodedReadings,
     TooLargeError,
     TooManyReadingsError,
     UndecodableError,
@@ -483,7 +483,7 @@ class PayloadReader:
         name, document = detect(payload)
         return document, short_text(payload) if name in ("influx", "ultralight") and not meaning.root else None
 
-    def _sparkplug(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
+    def _sparkplug(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
         batch = self.sparkplug.readings(topic, payload, user, splits=splits)
         if self.client_id and topic not in self._sparkplug_topics and self.sparkplug.declared_for(user, [topic]):
             self._sparkplug_topics = self._sparkplug_topics or set()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, UndecodableError, check_count
+from cluster.payloads.decoded import BROKEN, DecodedReadings, Measured, Pairs, UndecodableError, check_count
 from cluster.payloads.text import number_if_obvious
 
 _CBOR_LABELS: Final = dict(enumerate(("bs", "bv", "bu", "bt", "bn", "bver", "n", "u", "v", "vs", "vb", "s", "t"), -6))
@@ -30,7 +30,7 @@ def is_pack(document: Any) -> bool:
     return is_named and any(not _VALUE_LABELS.isdisjoint(record) for record in records)
 
 
-def resolve_pack(pack: Any) -> Batch:
+def resolve_pack(pack: Any) -> DecodedReadings:
     """Apply the base fields, and group the records into readings. Raises UndecodableError."""
     if type(pack) is not list:
         raise UndecodableError("is not a SenML pack, which is a list of records")
@@ -54,7 +54,7 @@ def resolve_pack(pack: Any) -> Batch:
             if (key := (base_name, time_s, repeats[named])) not in readings:
                 readings[key] = _reading(base_name, time_s)
             readings[key].values.extend(values)
-    return Batch(list(readings.values()), skipped, frozenset(copies))
+    return DecodedReadings(list(readings.values()), skipped, frozenset(copies))
 
 
 def _reading(base_name: str, time_s: float) -> Measured:

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, UndecodableError, check_count, check_size
+from cluster.payloads.decoded import BROKEN, DecodedReadings, Measured, Pairs, UndecodableError, check_count, check_size
 
 NAMESPACE: Final = "spBv1.0/"
 PAYLOAD_BYTES: Final = 1 << 20
@@ -149,7 +149,7 @@ class SparkplugDecoder:
             self.changes[user, key] = declared
         self._store(user, key, declared)
 
-    def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
+    def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
         """Like `decode`, but name a command's metrics `command.NAME`, because nothing has measured their values."""
         batch = self.decode(topic, payload, user, splits=splits)
         if _levels(topic)[1][2:3] in (["NCMD"], ["DCMD"]):
@@ -157,7 +157,7 @@ class SparkplugDecoder:
                 one.values[:] = [(f"command.{name}", value) for name, value in one.values]
         return batch
 
-    def decode(self, topic: str, payload: bytes, user: str | None, *, splits: bool = False) -> Batch:
+    def decode(self, topic: str, payload: bytes, user: str | None, *, splits: bool = False) -> DecodedReadings:
         """Decode a Sparkplug B payload into a batch of readings, oldest first.
 
         Metrics with an unknown alias are counted in `skipped`.
@@ -205,7 +205,9 @@ class SparkplugDecoder:
             else:
                 named.append((name, metric, _value(metric, metric.datatype or types.get(name, 0))))
         labels = (("message_type", levels[2]),) if source else ()
-        return Batch(_readings(named, Measured([], source, labels=labels), sent_ms, is_birth, splits), skipped)
+        return DecodedReadings(
+            _readings(named, Measured([], source, labels=labels), sent_ms, is_birth, splits), skipped
+        )
 
     def _take(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
         """Remove and return the declarations for an edge node or device."""

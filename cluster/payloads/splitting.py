@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from cluster.payloads.decoded import Batch, check_readings
+from cluster.payloads.decoded import DecodedReadings, check_readings
 from cluster.payloads.mapping import child
 from cluster.payloads.senml import is_pack, resolve_pack
 
 
-class Parts(NamedTuple):
+class SplitReadings(NamedTuple):
     """The readings that share one envelope."""
 
     envelope: Any
@@ -26,7 +26,7 @@ class Parts(NamedTuple):
     """Pairs of names that the format gives to one value."""
 
 
-def parts_of(document: Any, root: tuple[str, ...]) -> list[Parts]:
+def parts_of(document: Any, root: tuple[str, ...]) -> list[SplitReadings]:
     """Return a document's readings in order, grouped by envelope. Raises TooLargeError."""
     is_list_of_envelopes = bool(root) and type(document) is list and not root[0].isdecimal()
     documents = document if is_list_of_envelopes else [document]
@@ -38,14 +38,16 @@ def parts_of(document: Any, root: tuple[str, ...]) -> list[Parts]:
             content = child(content, key)
         if type(content) is list and is_pack(content):
             content = resolve_pack(content)
-        count += len(content.readings) if type(content) is Batch else len(content) if type(content) is list else 1
+        count += (
+            len(content.readings) if type(content) is DecodedReadings else len(content) if type(content) is list else 1
+        )
         check_readings(count)
-        if type(content) is Batch:
-            found.append(Parts(_without(one, root), content.separate(), content.skipped, content.copies))
+        if type(content) is DecodedReadings:
+            found.append(SplitReadings(_without(one, root), content.separate(), content.skipped, content.copies))
         elif type(content) is list:
-            found.append(Parts(_without(one, root), content))
+            found.append(SplitReadings(_without(one, root), content))
         else:
-            found.append(Parts(one if root else None, [content]))
+            found.append(SplitReadings(one if root else None, [content]))
     return found
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from cluster.helpers.timestamps import seconds_at
-from cluster.payloads.decoded import BROKEN, Batch, Measured, check_count
+from cluster.payloads.decoded import BROKEN, DecodedReadings, Measured, check_count
 from cluster.payloads.text import number_if_obvious
 
 _START = re.compile(r"(?:(?:\d{4}-[^|]+)?\|)?[A-Za-z_][\w.:-]*\|[^|#]*(?:$|[|#](?:$|[\w|]))")
@@ -20,7 +20,7 @@ def looks_like_measures(text: str) -> bool:
     return "|" in text and _START.match(text, 0, 4096) is not None
 
 
-def decode_measures(text: str) -> Batch:
+def decode_measures(text: str) -> DecodedReadings:
     """Decode each group of measures into a reading. Raises TooLargeError."""
     check_count(text.count("|") // 2 + text.count("#"))
     readings, skipped = [], 0
@@ -32,7 +32,7 @@ def decode_measures(text: str) -> Batch:
         pairs = zip(fields[::2], fields[1::2], strict=False)
         if values := [(name, _value(value)) for name, value in pairs]:
             readings.append(Measured(values, [], time_s))
-    return Batch(readings, skipped)
+    return DecodedReadings(readings, skipped)
 
 
 def _value(text: str) -> object:

@@ -15,9 +15,9 @@ from cluster.language.context import NO_CONTEXT
 from cluster.rules.condition import ENDING, PENDING, ConditionRow, ConditionRule
 from cluster.rules.keys import Key, bucket_bit
 from cluster.rules.needs import value_needs
-from cluster.rules.parsed import Query
-from cluster.rules.rows import Arrival, RuleResult
-from cluster.rules.running import Fold
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.running import RunningRule
 from cluster.rules.silence import SilenceRow, WatchedRow
 from cluster.rules.table import AnyRow
 from cluster.rules.windows import NEVER
@@ -26,7 +26,7 @@ from cluster.wire.results import NOTE_ATTRIBUTE
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
-def can_carry(old: Query, new: Query) -> bool:
+def can_carry(old: ParsedRule, new: ParsedRule) -> bool:
     """Return whether both rules are alarms without a lifetime that have the same keys and the same source of time."""
     are_alarms = all(one.rule in ("when", "silent") and one.lifetime is None for one in (old, new))
     return are_alarms and (old.per, old.at) == (new.per, new.at)
@@ -42,8 +42,8 @@ class CarriedState:
 
     def __init__(
         self,
-        fold: Fold,
-        query: Query,
+        fold: RunningRule,
+        query: ParsedRule,
         now_us: int,
         admits: Callable[[dict[str, Any]], bool | None] | None,
         *,
@@ -57,7 +57,7 @@ class CarriedState:
         self._has_other_values = value_needs(fold.query) != value_needs(query)
         self._alarms = _alarms(fold)
         state = self._state = fold.head()
-        fresh = Fold(query, now_us - state.skew_us, fold.limits)  # it has a row for each key in `expect`
+        fresh = RunningRule(query, now_us - state.skew_us, fold.limits)  # it has a row for each key in `expect`
         state.query, state.timelines = query.text, dict(fold.timelines)
         state.waiting = [one for one in fold.waiting() if self._is_admitted(one[1])]
         state.clocks = dict(fold.clocks)
@@ -76,7 +76,7 @@ class CarriedState:
                 if key in fresh.clocks:
                     state.clocks[key] = fresh.clocks[key]
 
-    def load(self, fold: Fold, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
+    def load(self, fold: RunningRule, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
         """Load the state into the new rule, and return the ends and the starts of alarms, numbered in that order.
 
         With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
@@ -98,7 +98,7 @@ class CarriedState:
         # The added attributes come first, because the limit of a publication cuts off the last ones.
         return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | own | added)
 
-    def _is_admitted(self, arrival: Arrival) -> bool:
+    def _is_admitted(self, arrival: RuleInput) -> bool:
         return self._admits is None or bool(self._admits(_attributes(arrival.payload)))
 
     def _row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
@@ -141,7 +141,7 @@ class CarriedState:
             rule.adopt(row, None, needs_proof=True)
 
 
-def _alarms(fold: Fold) -> dict[tuple[Key | None, str], RuleResult]:
+def _alarms(fold: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
     emitted = fold.emitted
     found = {(one.key, one.what): one for one in fold.current()}
     fold.emitted = emitted

@@ -43,7 +43,7 @@ from cluster.rules.expression import (
     Tested,
     ValueNode,
 )
-from cluster.rules.spans import Readings, length_of
+from cluster.rules.spans import ReadingCount, length_of
 from cluster.rules.windows import (
     NEVER,
     Accumulator,
@@ -154,7 +154,7 @@ class RowMemory:
             if type(span) is int:
                 accumulator.add(node.function, at_us, value, span, self._limit)
             else:
-                assert type(span) is Readings
+                assert type(span) is ReadingCount
                 position = accumulator.next_position
                 accumulator.add(node.function, position, value, span.count, self._limit)
                 accumulator.expire(node.function, position - span.count)
@@ -256,7 +256,7 @@ class RowMemory:
             return lambda attributes, memory: memory[place].previous  # type: ignore[union-attr]
         if function == "increase":
             return lambda attributes, memory: memory[place].steps.result("sum")  # type: ignore[union-attr]
-        if function == "count" and isinstance(node.span, Readings):
+        if function == "count" and isinstance(node.span, ReadingCount):
             length = node.span.count  # a summarised window holds a few values too many
             return lambda attributes, memory: min(len(_window(memory[place])), length)
         if function in ("first", "last") and node.span is None:

@@ -23,14 +23,14 @@ import msgspec
 from cluster.language.context import Context
 from cluster.language.tree import Scalar
 from cluster.rules.compiled import Attributes, RowMemory
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import (
     ROW_SIZE,
-    Arrival,
     ExpressionRule,
-    FoldLimits,
-    FoldRow,
+    RuleInput,
+    RuleLimits,
     RuleResult,
+    SavedRow,
     seconds_text,
     size_of,
 )
@@ -41,7 +41,7 @@ OFF, PENDING, ON, ENDING = range(4)
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
-class ConditionRow(FoldRow, array_like=True, tag=10):
+class ConditionRow(SavedRow, array_like=True, tag=10):
     state: int = OFF
     state_us: int = NEVER
     """When the pending start or end of the alarm is due to be reported.
@@ -50,7 +50,7 @@ class ConditionRow(FoldRow, array_like=True, tag=10):
     """
     since_us: int = 0
     """When the condition started."""
-    newest: Arrival | None = None
+    newest: RuleInput | None = None
     memory: list[Accumulator] = msgspec.field(default_factory=list)
     ended_us: int = 0
     """When the condition last ended. Before format 5, `since_us` held this time in the state ENDING."""
@@ -59,7 +59,7 @@ class ConditionRow(FoldRow, array_like=True, tag=10):
 class ConditionRule(ExpressionRule):
     """Emits "entered" when a key's condition starts, and "left" when it ends."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.when is not None
         self._memory = RowMemory(query.when, query.until, limit=limits.parts, context=context)
         self._when = self._memory.compile(query.when)
@@ -70,7 +70,7 @@ class ConditionRule(ExpressionRule):
     def new(self, at_us: int) -> ConditionRow:
         return ConditionRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: ConditionRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: ConditionRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         row.newest = arrival
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -139,7 +139,7 @@ class ConditionRule(ExpressionRule):
         holds = self._when(attributes, memory)
         return False if holds else True if holds is False and self._until is None else None
 
-    def evidence_us(self, row: ConditionRow, time_of: Callable[[Arrival], int]) -> int:
+    def evidence_us(self, row: ConditionRow, time_of: Callable[[RuleInput], int]) -> int:
         return -NEVER if row.state == OFF or row.newest is None else time_of(row.newest)
 
     def add_to_windows(self, row: ConditionRow, attributes: dict[str, Any], at_us: int) -> None:

@@ -30,8 +30,8 @@ from cluster.rules.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN
 from cluster.rules.keys import Key
 from cluster.rules.lexer import SECOND
 from cluster.rules.needs import SKEW_US, combines_devices, reach_us
-from cluster.rules.parsed import Query
-from cluster.rules.rows import Arrival, RuleResult, seconds_text, size_of
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleInput, RuleResult, seconds_text, size_of
 from cluster.rules.skips import value_text
 from cluster.rules.table import LARGE_FILL, RowTable
 from cluster.rules.windows import NEVER
@@ -51,7 +51,7 @@ The jump is measured from the key's time. It is accepted if the broker's clock o
 CLOCK_SIZE, BUFFERED_SIZE = 500, 120
 """Estimated memory in bytes of a key's clock, and of a reading's entry in the key's buffer."""
 
-Buffered = tuple[int, str, int, int, Arrival, bool]
+Buffered = tuple[int, str, int, int, RuleInput, bool]
 """A buffered reading: its time, publisher, instance and sequence, the reading, and whether it has a usable value."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
@@ -67,7 +67,7 @@ def timestamp_us(value: Any) -> int | None:
 class EventTime:
     """The clocks and reorder buffers of the keys of one rule with `at`."""
 
-    def __init__(self, query: Query, table: RowTable) -> None:
+    def __init__(self, query: ParsedRule, table: RowTable) -> None:
         assert query.at is not None
         self._attribute = query.at
         self._table = table
@@ -96,7 +96,7 @@ class EventTime:
     # Readings ------------------------------------------------------------------------------------------------------
 
     def take(
-        self, key: Key, arrival: Arrival, attributes: dict[str, Any], now_us: int, wall_us: int, *, is_usable: bool
+        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int, wall_us: int, *, is_usable: bool
     ) -> list[RuleResult]:
         """Process or buffer a reading that arrives at the rule time `now_us`, and return the results."""
         own_us = timestamp_us(attributes.get(self._attribute))
@@ -172,7 +172,7 @@ class EventTime:
         return at_us
 
     def _accept(
-        self, key: Key, clock: KeyClock, at_us: int, arrival: Arrival, now_us: int, wall_us: int
+        self, key: Key, clock: KeyClock, at_us: int, arrival: RuleInput, now_us: int, wall_us: int
     ) -> list[RuleResult]:
         """Advance the key's clock to a reading's time, and return any rule results that this triggers.
 
@@ -208,7 +208,7 @@ class EventTime:
         key: Key,
         clock: KeyClock,
         at_us: int,
-        arrival: Arrival,
+        arrival: RuleInput,
         attributes: dict[str, Any],
         now_us: int,
         is_usable: bool,
@@ -244,7 +244,7 @@ class EventTime:
         key: Key,
         clock: KeyClock,
         own_us: int,
-        arrival: Arrival,
+        arrival: RuleInput,
         attributes: dict[str, Any],
         is_late: bool,
         is_usable: bool,
@@ -263,7 +263,7 @@ class EventTime:
         is_late = is_late or at_us > own_us
         return self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
 
-    def _hear(self, key: Key, clock: KeyClock, arrival: Arrival, now_us: int) -> None:
+    def _hear(self, key: Key, clock: KeyClock, arrival: RuleInput, now_us: int) -> None:
         """Treat a reading that does not advance its key's clock as a sign of life, which prevents a false "silent"."""
         row = self._table.rows.get(key)
         if row is None or not self._watches_gaps or now_us - clock.arrived_us < SECOND:
@@ -355,7 +355,7 @@ class EventTime:
 
     # Buffers and clocks --------------------------------------------------------------------------------------------
 
-    def buffer(self, key: Key, at_us: int, arrival: Arrival, is_usable: bool) -> None:
+    def buffer(self, key: Key, at_us: int, arrival: RuleInput, is_usable: bool) -> None:
         place = at_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, is_usable
         heappush(self._waiting.setdefault(key, []), place)
         self._table.charge(BUFFERED_SIZE + size_of(arrival))

@@ -27,7 +27,7 @@ import msgspec
 
 from cluster.language.context import ContextName
 from cluster.language.tree import Predicate, Scalar
-from cluster.rules.spans import Readings
+from cluster.rules.spans import ReadingCount
 
 AGGREGATES = ("mean", "min", "max", "sum", "count", "first", "last", "increase")
 
@@ -86,7 +86,7 @@ class Aggregate(msgspec.Struct, frozen=True):
     function: str
     operand: ValueNode | None
     """None for `count()`, which counts readings."""
-    span: int | Readings | None
+    span: int | ReadingCount | None
     """The window length, or None to aggregate all of the key's readings."""
 
 

@@ -46,12 +46,12 @@ from cluster.rules.expression import (
     ValueNode,
 )
 from cluster.rules.lexer import SECOND, rule_tokens
-from cluster.rules.spans import MAX_MONTHS, MAX_READINGS, Months, Readings, Span
+from cluster.rules.spans import MAX_MONTHS, MAX_READINGS, Months, ReadingCount, Span
 
 FUNCTIONS = ("abs", "distance", "previous", "told", "how_many", *AGGREGATES)
 MAX_DURATION_US = 31 * 86_400 * SECOND
-COUNTED_UNITS: dict[str, tuple[type[Readings | Months], int]] = {
-    "reading": (Readings, 1),
+COUNTED_UNITS: dict[str, tuple[type[ReadingCount | Months], int]] = {
+    "reading": (ReadingCount, 1),
     "month": (Months, 1),
     "year": (Months, 12),
 }
@@ -113,7 +113,7 @@ class ExpressionParser(Parser[Node]):
         _, count, position = self.tokens[self.at]
         self.at += 2
         kind, multiplier = COUNTED_UNITS[unit]
-        limit = (MAX_READINGS if kind is Readings else MAX_MONTHS) // multiplier
+        limit = (MAX_READINGS if kind is ReadingCount else MAX_MONTHS) // multiplier
         if type(count) is not int or not 1 <= count <= limit:
             raise FilterError(f"{what} needs a whole number of {unit}s, 1 to {limit}", position=position, limit=limit)
         return kind(count * multiplier)
@@ -125,7 +125,7 @@ class ExpressionParser(Parser[Node]):
         unit = str(self.tokens[self.at + 1][1]).lower().removesuffix("s")
         return unit if unit in COUNTED_UNITS else None
 
-    def _window(self, function: str) -> int | Readings:
+    def _window(self, function: str) -> int | ReadingCount:
         position = self.position
         span = self.span(function)
         if isinstance(span, Months):

@@ -29,8 +29,8 @@ from cluster.rules.keys import Key
 from cluster.rules.lexer import SECOND
 from cluster.rules.needs import SKEW_US, combines_devices, reach_us
 from cluster.rules.outages import Outages
-from cluster.rules.parsed import Query
-from cluster.rules.rows import Arrival, RuleResult, seconds_text
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleInput, RuleResult, seconds_text
 from cluster.rules.table import RowTable
 from cluster.rules.windows import NEVER
 from cluster.wire.results import SCOPE_ATTRIBUTE
@@ -53,7 +53,7 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The rule time at which the key's newest reading arrived, minus that reading's time, to within a second."""
 
 
-def forwarded_us(arrival: Arrival, attributes: dict[str, Any]) -> int | None:
+def forwarded_us(arrival: RuleInput, attributes: dict[str, Any]) -> int | None:
     """Return when the first broker accepted a reading, or None unless it was forwarded."""
     if SCOPE_ATTRIBUTE in attributes:
         return None  # a condition's result repeats the stamp of a reading that may be much older
@@ -61,7 +61,7 @@ def forwarded_us(arrival: Arrival, attributes: dict[str, Any]) -> int | None:
     return None if first_s is None else round(first_s * SECOND)
 
 
-def accepted_us(arrival: Arrival) -> int:
+def accepted_us(arrival: RuleInput) -> int:
     """Return when the first broker accepted a reading, which may be this one."""
     return forwarded_us(arrival, msgspec.msgpack.decode(arrival.payload)) or arrival.time_us
 
@@ -72,7 +72,7 @@ class ForwardedKeys:
     `skew_us` is always wall-clock time minus rule time. The times of returned results are in rule time.
     """
 
-    def __init__(self, query: Query, table: RowTable) -> None:
+    def __init__(self, query: ParsedRule, table: RowTable) -> None:
         self._table = table
         self._rule = table.rule
         self._silent_us = query.silent or 0
@@ -87,7 +87,7 @@ class ForwardedKeys:
         """The wall-clock time of the newest reading of keys that need no row. It only sets `late`, and is not saved."""
 
     def take(
-        self, key: Key, arrival: Arrival, attributes: dict[str, Any], arrived_us: int, clock_us: int, skew_us: int
+        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], arrived_us: int, clock_us: int, skew_us: int
     ) -> list[RuleResult]:
         """Process a reading that arrived at the rule time `arrived_us`. `clock_us` is the rule's clock."""
         row, former = self._table.rows.get(key), self.timelines.get(key)

@@ -44,7 +44,7 @@ from cluster.rules.expression import (
     Tested,
     ValueNode,
 )
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.printer import expression_text
 from cluster.rules.subscription import read_subscription
 from cluster.wire.results import NAME_ATTRIBUTE
@@ -102,7 +102,7 @@ def sought_texts(filter: Tree, attribute: str, *, with_patterns: bool = False) -
             yield from ((node, one) for one in values if isinstance(one, str))
 
 
-def _stuck_alarm(filter: Tree, query: Query) -> str:
+def _stuck_alarm(filter: Tree, query: ParsedRule) -> str:
     """Return a hint if an alarm can never start or never end. Otherwise ""."""
     if query.when is None:
         return ""
@@ -158,7 +158,7 @@ def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
     return tree.EVERYTHING if names_of(predicate) else predicate if outcome else tree.Not(predicate)
 
 
-def never_true(query: Query) -> str:
+def never_true(query: ParsedRule) -> str:
     """Return a hint if one of a rule's expressions, or one alternative of it, can never be true. Otherwise ""."""
     for condition in (query.when, query.until, query.only, query.urgent):
         if condition is not None and (hint := _hint(condition)):

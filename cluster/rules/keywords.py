@@ -15,7 +15,7 @@ from cluster.language import tree
 from cluster.language.replay_clauses import PastKeywords
 from cluster.rules.expression_parser import COUNTED_UNITS, ExpressionParser, checked_duration
 from cluster.rules.lexer import SECOND
-from cluster.rules.parsed import OPTIONS, RULES, ExpectedKeys, Query, checked
+from cluster.rules.parsed import OPTIONS, RULES, ExpectedKeys, ParsedRule, checked
 from cluster.rules.parser import CONDITIONS, COUNTS, NAMES, OPTION_WORDS, SPANS, TIMES, parse_option
 from cluster.rules.spans import zone_named
 
@@ -145,20 +145,20 @@ class AnyRuleKeywords(TimeKeywords, total=False):
 
 
 @overload
-def query_of(**keywords: Unpack[WhenKeywords]) -> Query: ...
+def query_of(**keywords: Unpack[WhenKeywords]) -> ParsedRule: ...
 @overload
-def query_of(**keywords: Unpack[SilentKeywords]) -> Query: ...
+def query_of(**keywords: Unpack[SilentKeywords]) -> ParsedRule: ...
 @overload
-def query_of(**keywords: Unpack[TopKeywords]) -> Query: ...
+def query_of(**keywords: Unpack[TopKeywords]) -> ParsedRule: ...
 @overload
-def query_of(**keywords: Unpack[AtMostKeywords]) -> Query: ...
+def query_of(**keywords: Unpack[AtMostKeywords]) -> ParsedRule: ...
 @overload
-def query_of(**keywords: Unpack[ShowKeywords]) -> Query: ...
+def query_of(**keywords: Unpack[ShowKeywords]) -> ParsedRule: ...
 @overload
-def query_of(**keywords: Unpack[EveryKeywords]) -> Query: ...
+def query_of(**keywords: Unpack[EveryKeywords]) -> ParsedRule: ...
 @overload
-def query_of(**keywords: Unpack[OnlyKeywords]) -> Query: ...
-def query_of(**keywords: Any) -> Query:
+def query_of(**keywords: Unpack[OnlyKeywords]) -> ParsedRule: ...
+def query_of(**keywords: Any) -> ParsedRule:
     """Build and validate a rule from keyword arguments.
 
     Raises:
@@ -185,7 +185,7 @@ def query_of(**keywords: Any) -> Query:
             _read(name, value, fields)
         except FilterError as error:
             raise FilterError(f"{name}: {error.reason}", position=error.position, limit=error.limit) from error
-    return checked(Query(**fields))
+    return checked(ParsedRule(**fields))
 
 
 def _read(name: str, value: Any, fields: dict[str, Any]) -> None:

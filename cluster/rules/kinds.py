@@ -5,16 +5,16 @@ from __future__ import annotations
 from cluster.language.context import Context
 from cluster.rules.condition import ConditionRule
 from cluster.rules.only import OnlyRule
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.periods import PeriodRule
 from cluster.rules.quota import QuotaRule
 from cluster.rules.report import ReportRule, RunningReportRule
-from cluster.rules.rows import FoldLimits, Rule
+from cluster.rules.rows import RuleLimits, RuleType
 from cluster.rules.silence import SilenceRule, WatchedConditionRule
 from cluster.rules.top import TopRule
 
 
-def states_of(query: Query) -> list[str]:
+def states_of(query: ParsedRule) -> list[str]:
     """Return the result types that describe a key's current state, such as "entered" or "silent".
 
     Retiring a key withdraws each of them.
@@ -23,7 +23,7 @@ def states_of(query: Query) -> list[str]:
     return states or ["report" if query.rule == "show" else "reading"]
 
 
-def rule_of(query: Query, limits: FoldLimits, context: Context) -> Rule:
+def rule_of(query: ParsedRule, limits: RuleLimits, context: Context) -> RuleType:
     """Return the object that evaluates this kind of rule."""
     if query.rule == "when":
         return (
@@ -33,7 +33,7 @@ def rule_of(query: Query, limits: FoldLimits, context: Context) -> Rule:
         )
     if query.rule == "show":
         return RunningReportRule(query, limits, context) if query.every is None else ReportRule(query, limits, context)
-    rules: dict[str, type[Rule]] = {
+    rules: dict[str, type[RuleType]] = {
         "silent": SilenceRule,
         "top": TopRule,
         "at_most": QuotaRule,

@@ -32,7 +32,7 @@ from cluster.rules.expression import (
 )
 from cluster.rules.keys import AttributeKey, GridCell
 from cluster.rules.lexer import SECOND
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.windows import NEVER
 
 VALUE = BOOL | NUMBER | STRING
@@ -44,12 +44,12 @@ _UNORDERED = ("mean", "min", "max", "sum", "count")
 """The aggregates whose value does not depend on the order of their readings."""
 
 
-def expressions_of(query: Query) -> list[Node]:
+def expressions_of(query: ParsedRule) -> list[Node]:
     nodes = query.when, query.until, query.only, query.urgent, query.by, *(one.aggregate for one in query.show or ())
     return [node for node in nodes if node is not None]
 
 
-def key_needs(query: Query) -> dict[str, int]:
+def key_needs(query: ParsedRule) -> dict[str, int]:
     """Return the attributes that `per` needs, each with the bitmask of the types that it accepts."""
     needs: dict[str, int] = {}
     for part in () if query.per is None else query.per.parts:
@@ -60,7 +60,7 @@ def key_needs(query: Query) -> dict[str, int]:
     return needs
 
 
-def value_needs(query: Query) -> dict[str, int]:
+def value_needs(query: ParsedRule) -> dict[str, int]:
     """Return the attributes that the rule's expressions read, each with the bitmask of the types that they accept."""
     needs = {name: VALUE for name in (query.distinct, query.latest) if name is not None}
     for node in expressions_of(query):
@@ -115,7 +115,7 @@ def unfit_name(needs: Mapping[str, int], attributes: Mapping[str, Any]) -> str |
     return None
 
 
-def fit_with_rule(fit: Fit, query: Query, seen: Seen) -> Fit:
+def fit_with_rule(fit: Fit, query: ParsedRule, seen: Seen) -> Fit:
     """Extend the check of a subscription's filter against observed readings to the attributes of its rule."""
     required = key_needs(query) | ({} if query.at is None else {query.at: NUMBER | STRING})
     values = value_needs(query)
@@ -133,7 +133,7 @@ def fit_with_rule(fit: Fit, query: Query, seen: Seen) -> Fit:
 class ValueCheck:
     """Detects the readings that have no value which a rule can use, such as "unavailable" in place of a number."""
 
-    def __init__(self, query: Query, context: Context) -> None:
+    def __init__(self, query: ParsedRule, context: Context) -> None:
         nodes = expressions_of(query)
         uses_any = query.silent is not None or query.rule == "every"
         uses_any = uses_any or any(isinstance(node, Aggregate) and node.operand is None for node in walk(*nodes))
@@ -154,7 +154,7 @@ class ValueCheck:
         return name if fits_none else None
 
 
-def reach_us(query: Query) -> int:
+def reach_us(query: ParsedRule) -> int:
     """Return how late an out-of-order reading may be and still be used by the rule.
 
     Lateness is measured from the key's newest reading. An old reading must not replace a newer state. But it still
@@ -177,13 +177,13 @@ def reach_us(query: Query) -> int:
     return min(reaches, default=0)
 
 
-def _joins_devices(query: Query) -> bool:
+def _joins_devices(query: ParsedRule) -> bool:
     nodes = list(walk(*expressions_of(query)))
     joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(query)) > 1
     return joins or query.latest is not None or any(isinstance(node, HowMany) for node in nodes)
 
 
-def combines_devices(query: Query) -> bool:
+def combines_devices(query: ParsedRule) -> bool:
     """Return whether the rule's text suggests that several devices send the readings of one key."""
     parts = () if query.per is None else query.per.parts
     if not parts or any(isinstance(part, GridCell) for part in parts):
@@ -191,7 +191,7 @@ def combines_devices(query: Query) -> bool:
     return _joins_devices(query) or any(isinstance(node, Selected) for node in walk(*expressions_of(query)))
 
 
-def alarms_on_absence(query: Query) -> bool:
+def alarms_on_absence(query: ParsedRule) -> bool:
     """Return whether the alarm can be triggered by too few readings, as in `count(x, 5m) < 3`."""
 
     def shrinks(node: Node) -> bool:

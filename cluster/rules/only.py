@@ -12,12 +12,12 @@ import msgspec
 
 from cluster.language.context import Context
 from cluster.rules.compiled import RowMemory
-from cluster.rules.parsed import Query
-from cluster.rules.rows import ROW_SIZE, Arrival, ExpressionRule, FoldLimits, FoldRow, RuleResult
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import ROW_SIZE, ExpressionRule, RuleInput, RuleLimits, RuleResult, SavedRow
 from cluster.rules.windows import Accumulator, NewestValue
 
 
-class OnlyRow(FoldRow, array_like=True, tag=16):
+class OnlyRow(SavedRow, array_like=True, tag=16):
     """The per-key state of an `only` rule. `has_told` is set once a reading has been passed."""
 
     has_told: bool = False
@@ -27,7 +27,7 @@ class OnlyRow(FoldRow, array_like=True, tag=16):
 class OnlyRule(ExpressionRule):
     """Emits a "reading" result for each reading that satisfies the condition."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.only is not None
         self._memory = RowMemory(query.only, limit=limits.parts, context=context)
         self._only = self._memory.compile(query.only)
@@ -36,7 +36,7 @@ class OnlyRule(ExpressionRule):
     def new(self, at_us: int) -> OnlyRow:
         return OnlyRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: OnlyRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: OnlyRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)

@@ -1,4 +1,4 @@
-"""`Query`, the parsed form of a rule. In a subscription's text, the rule follows the filter and the word `then`.
+"""`ParsedRule`, the parsed form of a rule. In a subscription's text, the rule follows the filter and the word `then`.
 
     rule   = "when" condition | "silent" time | "top" number "by" value ("asc" | "desc") | "at_most" number
            | "every" span | "only" condition | "show" aggregate ["as" name] { "," aggregate ["as" name] }
@@ -28,7 +28,7 @@ from cluster.rules import expression
 from cluster.rules.expression import Aggregate, ConditionNode, PresentValue, ValueNode
 from cluster.rules.keys import GridCell, Key, Per, key_of_values
 from cluster.rules.printer import expression_text
-from cluster.rules.spans import Months, Readings, Span, fits_local_clock, length_of, span_text
+from cluster.rules.spans import Months, ReadingCount, Span, fits_local_clock, length_of, span_text
 
 RULES = ("when", "silent", "top", "at_most", "every", "only", "show")
 OPTIONS = {
@@ -74,10 +74,10 @@ class ExpectedBox(msgspec.Struct, frozen=True):
     east: float
 
 
-class Query(msgspec.Struct, frozen=True, kw_only=True):
+class ParsedRule(msgspec.Struct, frozen=True, kw_only=True):
     """A parsed rule with its options. Durations are in microseconds.
 
-    Create one with `parse_query` or `query_of`, which validate it.
+    Create one with `parse_rule` or `query_of`, which validate it.
     """
 
     rule: str
@@ -136,10 +136,10 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
         return []
 
 
-def checked(query: Query) -> Query:
+def checked(query: ParsedRule) -> ParsedRule:
     """Validate the combination of options and return the query. Raises FilterError."""
     rule = query.rule
-    if rule == "lifetime" and query != Query(rule=rule, lifetime=query.lifetime, opened_us=query.opened_us):
+    if rule == "lifetime" and query != ParsedRule(rule=rule, lifetime=query.lifetime, opened_us=query.opened_us):
         raise FilterError(f"only 'lifetime' can be used without a rule: one of {', '.join(RULES)}")
     allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending", "opened_us")
     for name in query.__struct_fields__[1:]:
@@ -174,21 +174,21 @@ def _missing(rule: str, option: str) -> str:
     return f"{rule!r} needs {option!r}"
 
 
-def _check_spans(query: Query) -> None:
+def _check_spans(query: ParsedRule) -> None:
     period = query.within if query.rule == "at_most" else query.every
-    if isinstance(period, Readings) and query.rule != "show":
+    if isinstance(period, ReadingCount) and query.rule != "show":
         raise FilterError(f"the period of {query.rule!r} is a time; only 'top', 'show' and functions count readings")
     if isinstance(query.within, Months) and period is None:
         raise FilterError("a sliding window needs a fixed length, such as 30d, not months")
     if query.timezone is None:
         return
-    if period is None or isinstance(period, Readings):
+    if period is None or isinstance(period, ReadingCount):
         raise FilterError("'timezone' sets where periods start, so it needs 'every' with a time")
     if not fits_local_clock(period):
         raise FilterError("with 'timezone', a period must divide an hour, be hours that divide a day, or be whole days")
 
 
-def _check_expected(query: Query) -> None:
+def _check_expected(query: ParsedRule) -> None:
     parts = () if query.per is None else query.per.parts
     if query.silent is None:
         raise FilterError("'expect' lists the keys to watch for silence, so it needs 'silent'")
@@ -201,7 +201,7 @@ def _check_expected(query: Query) -> None:
         raise FilterError("'expect' with values needs 'per' with one attribute or publisher()")
 
 
-def _check_shown(query: Query) -> None:
+def _check_shown(query: ParsedRule) -> None:
     assert query.show is not None
     names = [shown.name for shown in query.show]
     twice = next((name for name in names if names.count(name) > 1), None)
@@ -225,7 +225,7 @@ def shown_name(aggregate: Aggregate) -> str:
     return f"{aggregate.operand.name}_{aggregate.function}"
 
 
-def _option_text(query: Query, name: str) -> str:
+def _option_text(query: ParsedRule, name: str) -> str:
     value = getattr(query, name)
     if value is None or value is False:
         return ""

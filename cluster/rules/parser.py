@@ -1,4 +1,4 @@
-"""Parses the text of a rule, the part of a subscription after `then`, into a `Query`."""
+"""Parses the text of a rule, the part of a subscription after `then`, into a `ParsedRule`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from cluster.rules.parsed import (
     RULES,
     ExpectedBox,
     ExpectedKeys,
-    Query,
+    ParsedRule,
     Shown,
     checked,
     shown_name,
@@ -36,7 +36,7 @@ COUNTS = {"top": MAX_TOP, "at_most": MAX_AT_MOST}
 NAMES = ("distinct", "latest", "at")
 
 
-def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
+def parse_rule(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> ParsedRule:
     """Parse a rule such as `top 10 by no2 desc within 1h`.
 
     Raises:
@@ -68,7 +68,7 @@ def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
             )
         parse_option(parser, option, fields)
     try:
-        return checked(Query(**fields))
+        return checked(ParsedRule(**fields))
     except FilterError as error:
         raise FilterError(error.reason, position=0, limit=error.limit) from error
 

@@ -15,15 +15,15 @@ from cluster.helpers.timestamps import seconds_at
 from cluster.language.context import Context
 from cluster.rules.compiled import RowMemory
 from cluster.rules.keys import Key, key_of_values
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import (
     BYTES_SETTING,
     ROW_SIZE,
-    Arrival,
     ExpressionRule,
-    FoldLimits,
-    FoldRow,
+    RuleInput,
+    RuleLimits,
     RuleResult,
+    SavedRow,
     full,
     seconds_text,
     size_of,
@@ -35,10 +35,10 @@ PUBLISHER_SIZE, HELD_SIZE, NAME_SIZE = 300, 80, 180
 """Estimated bytes of buffer overhead per publisher, per reading, and per distinct value of the `latest` attribute."""
 
 
-class PeriodRow(FoldRow, array_like=True, tag=15):
+class PeriodRow(SavedRow, array_like=True, tag=15):
     """The buffer of an `every` rule: the readings that wait for the end of the period."""
 
-    held: dict[str, dict[int, Arrival]] = msgspec.field(default_factory=dict)
+    held: dict[str, dict[int, RuleInput]] = msgspec.field(default_factory=dict)
     """The buffered readings, by publisher and then by arrival index."""
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
     """With `latest station`, for example, maps each station to its newest reading: (publisher, arrival index)."""
@@ -56,7 +56,7 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
 class PeriodRule(ExpressionRule):
     """Emits buffered readings as "reading" at the end of each period, and urgent ones immediately as "urgent"."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert isinstance(query.every, int | Months)
         self._calendar, self._limit = Calendar(query.every, query.timezone), limits.parts
         self._latest, self._at = query.latest, query.at
@@ -67,7 +67,7 @@ class PeriodRule(ExpressionRule):
         """Return an empty buffer. This rule has a single key."""
         return PeriodRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: PeriodRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: PeriodRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Buffer a reading, or emit it if it is urgent. A full buffer is flushed early, so nothing is lost."""
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -110,7 +110,7 @@ class PeriodRule(ExpressionRule):
         held_s = seconds_at(msgspec.msgpack.decode(held.payload)[self._at]) or 0
         return (seconds_at(attributes[self._at]) or 0) < held_s
 
-    def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
+    def _replace(self, row: PeriodRow, arrival: RuleInput, name: Any) -> None:
         """Drop the buffered reading that a new one supersedes: with `latest station`, the one from the same station."""
         key = key_of_values((name,))
         before = row.places.get(key)

@@ -5,22 +5,22 @@ from __future__ import annotations
 from typing import Any
 
 from cluster.language.context import Context
-from cluster.rules.parsed import Query
-from cluster.rules.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import ROW_SIZE, RuleInput, RuleLimits, RuleResult, RuleType, SavedRow, seconds_text
 from cluster.rules.spans import Calendar, Months
 from cluster.rules.windows import NEVER
 
 
-class QuotaRow(FoldRow, array_like=True, tag=14):
+class QuotaRow(SavedRow, array_like=True, tag=14):
     """The per-key state of an `at_most` rule. `given` counts the readings passed in the period ending at `due_us`."""
 
     given: int = 0
 
 
-class QuotaRule(Rule):
+class QuotaRule(RuleType):
     """Rate-limits each key: emits a "reading" result until the period's quota is used up."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.at_most is not None
         assert isinstance(query.within, int | Months)
         self._at_most, self._calendar = query.at_most, Calendar(query.within, query.timezone)
@@ -28,7 +28,7 @@ class QuotaRule(Rule):
     def new(self, at_us: int) -> QuotaRow:
         return QuotaRow(time_us=at_us)
 
-    def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: QuotaRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         if row.due_us == NEVER:
             row.given, row.due_us = 0, self._calendar.end_us(at_us)
         if row.given == self._at_most:

@@ -23,10 +23,10 @@ import msgspec
 from cluster.rules.clocks import KeyClock
 from cluster.rules.forwarded import Timeline
 from cluster.rules.keys import Key
-from cluster.rules.rows import Arrival
-from cluster.rules.running import Fold
-from cluster.rules.saved_state import FORMAT, FoldState
-from cluster.rules.table import AnyRow, FoldChanges, RowStep
+from cluster.rules.rows import RuleInput
+from cluster.rules.running import RunningRule
+from cluster.rules.saved_state import FORMAT, SavedRuleState
+from cluster.rules.table import AnyRow, RowStep, RuleChanges
 
 HEAD, ROW, CLOCK, TIMELINE, WAITING = b"h", b"r", b"t", b"u", b"w"
 SMALL_ROW_BYTES = 512
@@ -34,15 +34,15 @@ SMALL_ROW_BYTES = 512
 MAX_STEPS = 1000
 """Maximum number of readings and timers logged after a snapshot of a key's state. This bounds the replay time."""
 
-FoldRecord = tuple[bytes, int, bytes]
+RuleRecord = tuple[bytes, int, bytes]
 
 _encode = msgspec.msgpack.Encoder().encode
-_head = msgspec.msgpack.Decoder(FoldState).decode
+_head = msgspec.msgpack.Decoder(SavedRuleState).decode
 _row = msgspec.msgpack.Decoder(AnyRow).decode
 _clock = msgspec.msgpack.Decoder(KeyClock).decode
 _timeline = msgspec.msgpack.Decoder(Timeline).decode
 _steps = msgspec.msgpack.Decoder(list[RowStep]).decode
-_waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
+_waiting = msgspec.msgpack.Decoder(tuple[int, RuleInput]).decode
 
 
 @dataclass(slots=True)
@@ -57,19 +57,19 @@ class _LargeRow:
     part: int = 0
 
 
-class FoldRecorder:
+class RuleRecorder:
     """Converts the changes to a rule's state into storage records. Initially the whole state counts as changed."""
 
-    def __init__(self, fold: Fold) -> None:
+    def __init__(self, fold: RunningRule) -> None:
         self._fold = fold
-        waiting: dict[Arrival, int | None] = {one: at for at, one in fold.waiting()}
-        self._changes = fold.table.changes = FoldChanges(
+        waiting: dict[RuleInput, int | None] = {one: at for at, one in fold.waiting()}
+        self._changes = fold.table.changes = RuleChanges(
             dict.fromkeys(fold.rows), waiting, dict.fromkeys(fold.clocks), dict.fromkeys(fold.timelines)
         )
         self._large: dict[Key, _LargeRow] = {}
         self._head = b""
 
-    def read(self, records: Iterable[FoldRecord]) -> None:
+    def read(self, records: Iterable[RuleRecord]) -> None:
         """Restore the rule's state from records that are sorted by key and part.
 
         Raises:
@@ -108,10 +108,10 @@ class FoldRecorder:
         """Force a new snapshot of each key that has a log, because a setting that affects log replay has changed."""
         self._changes.rows.update(dict.fromkeys(self._large))
 
-    def take(self) -> tuple[list[bytes], list[FoldRecord]]:
+    def take(self) -> tuple[list[bytes], list[RuleRecord]]:
         """Return the changes since the last call: the keys whose records to delete first, and the records to write."""
         removed: list[bytes] = []
-        records: list[FoldRecord] = []
+        records: list[RuleRecord] = []
         head = _encode(self._fold.head())
         if head != self._head:
             self._head = head

@@ -17,9 +17,18 @@ import msgspec
 from cluster.language.context import Context
 from cluster.rules.compiled import RowMemory, accepted
 from cluster.rules.expression import Aggregate
-from cluster.rules.parsed import Query
-from cluster.rules.rows import ROW_SIZE, Arrival, ExpressionRule, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
-from cluster.rules.spans import Calendar, Months, Readings, length_of
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import (
+    ROW_SIZE,
+    ExpressionRule,
+    RuleInput,
+    RuleLimits,
+    RuleResult,
+    RuleType,
+    SavedRow,
+    seconds_text,
+)
+from cluster.rules.spans import Calendar, Months, ReadingCount, length_of
 from cluster.rules.summary import Pane, summary_in
 from cluster.rules.windows import NEVER, Accumulator, Endpoints, Number, Tally, size_of_value
 from cluster.wire.reserved import SUMMARY
@@ -30,7 +39,7 @@ PANE_SIZE = 180
 """Estimated memory in bytes of a pane without its aggregates."""
 
 
-class ReportRow(FoldRow, array_like=True, tag=17):
+class ReportRow(SavedRow, array_like=True, tag=17):
     """The per-key state of a `show` rule, which reports aggregates periodically. Periods are numbered from 1970."""
 
     panes: dict[int, Pane] = msgspec.field(default_factory=dict)
@@ -48,16 +57,16 @@ class ReportRow(FoldRow, array_like=True, tag=17):
     """The extra bytes needed for the longest string that `first` or `last` has stored, compared with a number."""
 
 
-class ReportRule(Rule):
+class ReportRule(RuleType):
     """Emits a "report" with the window's aggregates at the end of each period."""
 
     by_clock = True
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.show is not None
         assert query.every is not None
         self._length = length_of(query.every)
-        self._calendar = None if isinstance(query.every, Readings) else Calendar(query.every, query.timezone)
+        self._calendar = None if isinstance(query.every, ReadingCount) else Calendar(query.every, query.timezone)
         self._reports_start = query.timezone is not None or isinstance(query.every, Months)
         self._panes = length_of(query.within or query.every) // self._length
         memory = RowMemory(limit=limits.parts, context=context)
@@ -79,7 +88,7 @@ class ReportRule(Rule):
     def new_pane(self) -> Pane:
         return [Endpoints() if function in BY_TIME else Tally() for _, function, _ in self._shown]
 
-    def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: ReportRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the partial aggregates of its period."""
         calendar = self._calendar
         own = row.readings // self._length if calendar is None else calendar.period(at_us)
@@ -187,7 +196,7 @@ class ReportRule(Rule):
         return ROW_SIZE + (500 if row.counters else 280) + pane_size * len(row.panes)
 
 
-class RunningReportRow(FoldRow, array_like=True, tag=18):
+class RunningReportRow(SavedRow, array_like=True, tag=18):
     """The per-key state of a `show` rule without `every`: its running aggregates."""
 
     memory: list[Accumulator] = msgspec.field(default_factory=list)
@@ -196,7 +205,7 @@ class RunningReportRow(FoldRow, array_like=True, tag=18):
 class RunningReportRule(ExpressionRule):
     """Emits a "report" with the updated aggregates after each reading."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.show is not None
         assert not isinstance(query.within, Months)
         nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, query.within) for one in query.show]
@@ -206,7 +215,9 @@ class RunningReportRule(ExpressionRule):
     def new(self, at_us: int) -> RunningReportRow:
         return RunningReportRow(time_us=at_us, memory=self._memory.new())
 
-    def take(self, row: RunningReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(
+        self, row: RunningReportRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int
+    ) -> list[RuleResult]:
         self._memory.expire(row.memory, at_us)
         self._memory.add(row.memory, attributes, at_us)
         return [

@@ -1,4 +1,4 @@
-"""The types that all rules share: input readings, results, per-key state (*rows*), limits, and the `Rule` interface.
+"""The types that all rules share: input readings, results, per-key state (*rows*), limits, and the `RuleType` interface.
 
 Rows are serialised directly as msgpack arrays. The tag in the first element identifies the rule and the format, so a
 change to a row's fields needs a new tag, unless it appends one with a default. Timers are plain fields.
@@ -21,7 +21,7 @@ from cluster.rules.outages import Outages
 from cluster.rules.windows import NEVER
 
 
-class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class RuleInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A publication as input to a rule, identified by (publisher, instance, sequence)."""
 
     publisher: str
@@ -40,7 +40,7 @@ class RuleResult(msgspec.Struct, gc=False):
     """
     at_us: int
     """The time of the event that the result reports, such as an alarm's start, in microseconds."""
-    arrival: Arrival | None = None
+    arrival: RuleInput | None = None
     """The reading that the result refers to; None for a report, and for a key that never sent a reading."""
     key: Key | None = None
     """The key that the result refers to; None if the rule does not group by key."""
@@ -56,7 +56,7 @@ class RuleResult(msgspec.Struct, gc=False):
     """Whether the reading arrived after the rule's clock had passed its timestamp."""
 
 
-class FoldRow(msgspec.Struct, array_like=True):
+class SavedRow(msgspec.Struct, array_like=True):
     time_us: int = 0
     """The time of the key's latest reading or timer. It never decreases."""
     due_us: int = NEVER
@@ -70,11 +70,11 @@ ARRIVAL_SIZE = 200
 BYTES_SETTING = "folding.client_bytes or folding.bytes"
 
 
-def size_of(arrival: Arrival | None) -> int:
+def size_of(arrival: RuleInput | None) -> int:
     return 0 if arrival is None else ARRIVAL_SIZE + len(arrival.payload)
 
 
-class FoldLimits(msgspec.Struct, frozen=True):
+class RuleLimits(msgspec.Struct, frozen=True):
     keys: int = 10_000
     parts: int = 10_000
     """Maximum number of items in a rule's ranking (`top`), exact window or buffer of readings."""
@@ -82,14 +82,14 @@ class FoldLimits(msgspec.Struct, frozen=True):
     """A key's state is evicted after this idle time, unless the state can still affect results."""
 
 
-class FoldBudget:
+class RuleBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
     Usage is also charged to the `parent` budget, if there is one. If other users have taken the parent's bytes, the
     budgets of a `user` draw from its reserve (`cluster/helpers/quota.py`).
     """
 
-    def __init__(self, max_keys: int, max_size: int, parent: FoldBudget | None = None, user: str = "") -> None:
+    def __init__(self, max_keys: int, max_size: int, parent: RuleBudget | None = None, user: str = "") -> None:
         self.keys = self.size = 0
         self.has_refused = False
         """In a parent: whether a rule, key or state was refused or discarded since the flag was last reset."""
@@ -155,7 +155,7 @@ class FoldBudget:
         own = size / self._max_size
         return own if own >= shared else max(own, min(shared, self._share_fill(parent, extra)))
 
-    def _share_fill(self, parent: FoldBudget, extra: int) -> float:
+    def _share_fill(self, parent: RuleBudget, extra: int) -> float:
         held = parent._by_user.get(self._user, 0)
         most = share(with_reserve(parent._max_size), parent.size - held)
         return (held + extra) / most if self._user and most > 0 else inf
@@ -182,7 +182,7 @@ def full(at_us: int, loss: str, setting: str, **more: Scalar) -> RuleResult:
     return RuleResult("full", at_us, values={"reason": f"{loss}, because {setting} is reached", "count": 1, **more})
 
 
-class Rule:
+class RuleType:
     """The interface of a rule type: how a key's state (`row`) reacts to readings and timers."""
 
     by_clock = False
@@ -224,7 +224,7 @@ class Rule:
         """Restart the key's silence timer for a reading that the rule cannot use. Return whether the row changed."""
         return False
 
-    def evidence_us(self, row: Any, time_of: Callable[[Arrival], int]) -> int:
+    def evidence_us(self, row: Any, time_of: Callable[[RuleInput], int]) -> int:
         """Return the time of the newest reading of a key whose alarm is active or pending; else -NEVER."""
         return -NEVER
 
@@ -250,7 +250,7 @@ class Rule:
         """Mark the key as listed in the rule's `expect` option, so it is watched before its first reading."""
         raise NotImplementedError
 
-    def take(self, row: Any, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: Any, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Update the key's state with a reading, and return the results. Earlier timers have already fired."""
         raise NotImplementedError
 
@@ -301,7 +301,7 @@ class Rule:
         return []
 
 
-class ExpressionRule(Rule):
+class ExpressionRule(RuleType):
     """A rule whose rows have the field `memory`, with the state of functions such as `last` and `mean`."""
 
     _memory: RowMemory

@@ -39,13 +39,13 @@ from cluster.rules.keys import ALL_BUCKETS, Key, bucket_bit, key_of_values
 from cluster.rules.kinds import rule_of, states_of
 from cluster.rules.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.rules.outages import Outages
-from cluster.rules.parsed import Query
-from cluster.rules.rows import Arrival, FoldBudget, FoldLimits, RuleResult, size_of
-from cluster.rules.saved_state import FORMAT, FoldState, decode_state, replay_steps
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits, RuleResult, size_of
+from cluster.rules.saved_state import FORMAT, SavedRuleState, decode_state, replay_steps
 from cluster.rules.side_messages import SideMessages
 from cluster.rules.silence import WatchedRow, eviction_of
 from cluster.rules.skips import REASONS, clears_retained, value_text
-from cluster.rules.spans import Months, Readings
+from cluster.rules.spans import Months, ReadingCount
 from cluster.rules.table import RowStep, RowTable
 from cluster.rules.windows import NEVER
 from cluster.wire.content import CONTENT, PLAIN_HEADS
@@ -61,7 +61,7 @@ ONE_KEY = key_of_values(())
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-class Fold:
+class RunningRule:
     """The running state of one subscription's rule.
 
     Args:
@@ -72,14 +72,14 @@ class Fold:
 
     def __init__(
         self,
-        query: Query,
+        query: ParsedRule,
         since_us: int,
-        limits: FoldLimits | None = None,
-        budget: FoldBudget | None = None,
+        limits: RuleLimits | None = None,
+        budget: RuleBudget | None = None,
         context: Context = NO_CONTEXT,
     ) -> None:
         self.query = query
-        self.limits = limits or FoldLimits()
+        self.limits = limits or RuleLimits()
         self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
         self.clock_us = since_us
@@ -99,7 +99,7 @@ class Fold:
         self.side_messages = SideMessages(query)
         self._rule.is_sign_of_life = self.side_messages.is_sign_of_life
         self._per = query.per if query.per is not None and query.per.parts else None
-        budget = budget or FoldBudget(self.limits.keys, NEVER)
+        budget = budget or RuleBudget(self.limits.keys, NEVER)
         self.table = RowTable(self._rule, self.limits, budget, is_keyed=self._per is not None)
         self.rows, self.skips = self.table.rows, self.table.skips
         self._values = ValueCheck(query, context)
@@ -134,7 +134,7 @@ class Fold:
         self._timers: list[tuple[int, Key]] = []
         """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
-        self._waiting: list[tuple[int, str, int, int, Arrival, Key]] = []
+        self._waiting: list[tuple[int, str, int, int, RuleInput, Key]] = []
         """With `ordered` and without `at`: a heap of the readings buffered until the clock reaches them."""
         self._long_silent: list[tuple[Key, int]] = []
         """The idle keys that are kept only because they are silent, each with its row's time. The oldest is last."""
@@ -151,7 +151,7 @@ class Fold:
 
     # Input ---------------------------------------------------------------------------------------------------------
 
-    def take(self, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
+    def take(self, arrival: RuleInput, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
         """Process a reading that matched the subscription's filter and arrives at `now_us`, and return the results.
 
         If the rule skips the reading, `skips.latest` gives the reason.
@@ -201,10 +201,12 @@ class Fold:
             self.skips.add("no_reading", REASONS["no_reading"])
         return not is_used
 
-    def _key_of(self, arrival: Arrival, attributes: dict[str, Any]) -> Key | None:
+    def _key_of(self, arrival: RuleInput, attributes: dict[str, Any]) -> Key | None:
         return ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
 
-    def _take_by_arrival(self, key: Key, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
+    def _take_by_arrival(
+        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int
+    ) -> list[RuleResult]:
         own_us = arrival.time_us - self._skew_us
         if self._stall_us is not None:
             # Readings that were accepted during the stall get the time of its start, which keeps them in order.
@@ -229,17 +231,17 @@ class Fold:
             return self.table.report_overflow(key, arrival, own_us) + self._next_waiting()
         return []
 
-    def _buffer(self, key: Key, own_us: int, arrival: Arrival) -> None:
+    def _buffer(self, key: Key, own_us: int, arrival: RuleInput) -> None:
         heappush(self._waiting, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
         self.table.charge(BUFFERED_SIZE + size_of(arrival) + key.__sizeof__())
 
-    def _unbuffer(self, key: Key, arrival: Arrival) -> None:
+    def _unbuffer(self, key: Key, arrival: RuleInput) -> None:
         """Account for a reading that has been taken out of the reorder buffer."""
         self.table.charge(-BUFFERED_SIZE - size_of(arrival) - key.__sizeof__())
         if self.table.changes is not None:
             self.table.changes.waiting[arrival] = None
 
-    def time_of(self, arrival: Arrival) -> int:
+    def time_of(self, arrival: RuleInput) -> int:
         """Return the time by which the rule orders a reading: its timestamp with `at`, else its acceptance time."""
         if self.query.at is None:
             return accepted_us(arrival)
@@ -380,7 +382,7 @@ class Fold:
         self._stall_us = None if stalled_us is None else stalled_us - self._skew_us
         self._former_skew_us = self._skew_us
         period = self.query.within if self.query.rule == "at_most" else self.query.every
-        if self._event_time is not None or period is None or isinstance(period, Readings):
+        if self._event_time is not None or period is None or isinstance(period, ReadingCount):
             self._skew_us += by_us
         elif not isinstance(period, Months):
             # Periods stay aligned with the wall clock, so a step forward ends them. After a step back, whole periods
@@ -439,7 +441,7 @@ class Fold:
         return self.table.fire(key) if self._event_time is None else self._event_time.advance(key, due_us)
 
     def _fold(
-        self, key: Key, at_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool
+        self, key: Key, at_us: int, arrival: RuleInput, attributes: dict[str, Any], is_late: bool
     ) -> list[RuleResult]:
         """Update the key's state with a reading that has no timestamp of its own, and return the results."""
         may_be_forwarded = EDGE_TIME in attributes or ORIGIN_TIME in attributes
@@ -600,10 +602,10 @@ class Fold:
 
     # Serialisation -------------------------------------------------------------------------------------------------
 
-    def head(self) -> FoldState:
+    def head(self) -> SavedRuleState:
         """Return the rule's serialisable state, without the per-key state and the buffered readings."""
         *earlier, latest = self._outages.spans or [(0, 0)]
-        return FoldState(
+        return SavedRuleState(
             format=FORMAT,
             query=self.query.text,
             told=self.emitted,
@@ -619,7 +621,7 @@ class Fold:
             closed_us=self.gateways.closed_us if self.gateways else 0,
         )
 
-    def waiting(self) -> list[tuple[int, Arrival]]:
+    def waiting(self) -> list[tuple[int, RuleInput]]:
         """Return the buffered readings as (timestamp, reading), in processing order."""
         buffered = self._waiting if self._event_time is None else self._event_time.waiting()
         return [(own_us, arrival) for own_us, _, _, _, arrival, _ in sorted(buffered, key=lambda one: one[:4])]
@@ -658,7 +660,7 @@ class Fold:
         """Load the state from the output of `encoded`. Raises ValueError like `resume`."""
         self.resume(decode_state(state), {})
 
-    def resume(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
+    def resume(self, found: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:
         """Load a saved state, replay the inputs logged after it (`steps`), and rebuild the timers.
 
         Raises:
@@ -668,7 +670,7 @@ class Fold:
             raise ValueError("the state is of another query or format")
         self._set_outages(found.outages)
         if steps:
-            rule = rule_of(self.query, FoldLimits(parts=found.parts), self._context)
+            rule = rule_of(self.query, RuleLimits(parts=found.parts), self._context)
             if found.format >= 5:  # the steps of earlier formats took every message for a sign of life
                 rule.is_sign_of_life = self._rule.is_sign_of_life
             replay_steps(rule, self._rule.outages, found, steps)

@@ -13,7 +13,7 @@ from cluster.rules.forwarded import NO_OUTAGES, Timeline
 from cluster.rules.gateways import GatewayProgress
 from cluster.rules.keys import Key
 from cluster.rules.outages import Outages
-from cluster.rules.rows import Arrival, Rule
+from cluster.rules.rows import RuleInput, RuleType
 from cluster.rules.table import AnyRow, RowStep
 
 FORMAT = 5
@@ -24,7 +24,7 @@ latest outage, format 3 no timelines, and format 4 no gateways.
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-class FoldState(msgspec.Struct, array_like=True):
+class SavedRuleState(msgspec.Struct, array_like=True):
     format: int
     query: str
     told: int
@@ -32,9 +32,9 @@ class FoldState(msgspec.Struct, array_like=True):
     clock_us: int
     is_full: bool
     rows: dict[Key, AnyRow]
-    waiting: list[tuple[int, Arrival]]
+    waiting: list[tuple[int, RuleInput]]
     pause: tuple[int, int] = (0, 0)
-    """Start and end of the most recent outage, during which no reading could reach the rule; see `Fold.pause`."""
+    """Start and end of the most recent outage, during which no reading could reach the rule; see `RunningRule.pause`."""
     parts: int = 0
     skew_us: int = 0
     """Wall-clock time minus rule time."""
@@ -53,10 +53,10 @@ class FoldState(msgspec.Struct, array_like=True):
         return Outages([*self.earlier_pauses, self.pause])
 
 
-decode_state = msgspec.msgpack.Decoder(FoldState).decode
+decode_state = msgspec.msgpack.Decoder(SavedRuleState).decode
 
 
-def replay_steps(rule: Rule, outages: Outages, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
+def replay_steps(rule: RuleType, outages: Outages, found: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:
     """Rebuild the keys' state by replaying their logged readings and timers.
 
     `rule` must have the limits that applied originally. The results were already emitted, and are dropped.

@@ -17,7 +17,7 @@ from cluster.rules.hints import filter_tree, sought_texts
 from cluster.rules.keys import Key
 from cluster.rules.lexer import SECOND
 from cluster.rules.needs import alarms_on_absence, key_needs, reach_us, unfit_name, value_needs
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 
 TOPIC_CHARACTERS = 256
 """Longer texts in a filter are not compared with the side topics, some of whose patterns take quadratic time."""
@@ -30,7 +30,7 @@ SAMPLED_KEYS = 16
 class SideMessages:
     """The wills and messages on side topics that one subscription asks for."""
 
-    def __init__(self, query: Query) -> None:
+    def __init__(self, query: ParsedRule) -> None:
         keys = key_needs(query)
         self._needs = {name: kinds for name, kinds in value_needs(query).items() if name not in keys}
         self._counts_all = query.when is not None and not self._needs and not alarms_on_absence(query)

@@ -11,19 +11,19 @@ from cluster.language.context import Context
 from cluster.language.tree import Scalar
 from cluster.rules.condition import ConditionRow, ConditionRule
 from cluster.rules.outages import Outages
-from cluster.rules.parsed import Query
-from cluster.rules.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import ROW_SIZE, RuleInput, RuleLimits, RuleResult, RuleType, SavedRow, seconds_text, size_of
 from cluster.rules.windows import NEVER
 from cluster.wire.content import CONTENT, take_content
 from cluster.wire.results import NOTE_ATTRIBUTE
 
 
-class SilenceRow(FoldRow, array_like=True, tag=11):
+class SilenceRow(SavedRow, array_like=True, tag=11):
     heard_us: int = 0
     """The time of the key's latest reading or, before the first one, the time when watching started."""
     is_silent: bool = False
     is_expected: bool = False
-    newest: Arrival | None = None
+    newest: RuleInput | None = None
 
 
 def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
@@ -34,10 +34,10 @@ def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
     return RuleResult("retired", at_us, values=added | own | added)
 
 
-class SilenceRule(Rule):
+class SilenceRule(RuleType):
     """Emits "silent" when a key has sent no reading for the timeout, and "back" on its next reading."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.silent is not None
         self._silent_us = query.silent
 
@@ -49,7 +49,7 @@ class SilenceRule(Rule):
         """Mark the key as listed in the rule's `expect` option, so that its state is never evicted."""
         row.is_expected = True
 
-    def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: SilenceRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
         if row.due_us == NEVER:
             row.is_silent, row.due_us = False, at_us
@@ -71,7 +71,7 @@ class SilenceRule(Rule):
         row.is_silent, row.due_us = True, NEVER
         return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
-    def evidence_us(self, row: SilenceRow, time_of: Callable[[Arrival], int]) -> int:
+    def evidence_us(self, row: SilenceRow, time_of: Callable[[RuleInput], int]) -> int:
         return row.heard_us if row.is_silent else -NEVER
 
     def silence_due_us(self, row: SilenceRow) -> int:
@@ -107,17 +107,17 @@ class SilenceRule(Rule):
         return [RuleResult("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.is_silent else []
 
 
-class WatchedRow(FoldRow, array_like=True, tag=12, kw_only=True):
+class WatchedRow(SavedRow, array_like=True, tag=12, kw_only=True):
     """The per-key state of an alarm (`when` rule) that also detects silence."""
 
     condition: ConditionRow
     silence: SilenceRow
 
 
-class WatchedConditionRule(Rule):
+class WatchedConditionRule(RuleType):
     """Runs an alarm (`when`) and a silence detector (`silent`) on the same keys, independently of each other."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         self.condition = ConditionRule(query, limits, context)
         self.silence = SilenceRule(query, limits, context)
 
@@ -129,7 +129,7 @@ class WatchedConditionRule(Rule):
     def expect(self, row: WatchedRow) -> None:
         row.silence.is_expected = True
 
-    def take(self, row: WatchedRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: WatchedRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Pass a reading to the silence detector, then to the condition."""
         results: list[RuleResult] = []
         if CONTENT not in attributes or self.is_sign_of_life(attributes):
@@ -162,7 +162,7 @@ class WatchedConditionRule(Rule):
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return changed
 
-    def evidence_us(self, row: WatchedRow, time_of: Callable[[Arrival], int]) -> int:
+    def evidence_us(self, row: WatchedRow, time_of: Callable[[RuleInput], int]) -> int:
         return max(self.condition.evidence_us(row.condition, time_of), self.silence.evidence_us(row.silence, time_of))
 
     def add_to_windows(self, row: WatchedRow, attributes: dict[str, Any], at_us: int) -> None:

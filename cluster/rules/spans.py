@@ -34,7 +34,7 @@ _OFFSETS_FROM_US, _OFFSETS_UNTIL_US = -100 * 365 * DAY, 7000 * 365 * DAY
 _ZONE_NAME = re.compile(r"[A-Z][A-Za-z0-9_+-]{1,30}(/[A-Za-z0-9_+-]{1,30}){0,2}")
 
 
-class Readings(msgspec.Struct, frozen=True):
+class ReadingCount(msgspec.Struct, frozen=True):
     """The length of a count window, such as `100 readings`."""
 
     count: int
@@ -46,7 +46,7 @@ class Months(msgspec.Struct, frozen=True):
     count: int
 
 
-Span = int | Readings | Months
+Span = int | ReadingCount | Months
 
 
 def length_of(span: Span) -> int:
@@ -57,7 +57,7 @@ def length_of(span: Span) -> int:
 def span_text(span: Span) -> str:
     if isinstance(span, int):
         return time_text(span)
-    unit = "reading" if isinstance(span, Readings) else "month"
+    unit = "reading" if isinstance(span, ReadingCount) else "month"
     return f"{span.count} {unit}{'s' * (span.count != 1)}"
 
 

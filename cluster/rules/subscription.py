@@ -12,13 +12,13 @@ from cluster.language.filter import json_bytes_max
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, FilterLimits
 from cluster.language.replay_clauses import split_past
 from cluster.language.text import THEN, filter_and_rule
-from cluster.rules.parsed import Query
-from cluster.rules.parser import parse_query
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.parser import parse_rule
 
 _START = re.compile(r" opened_us [0-9]+$")
 
 
-def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[str, Query | None]:
+def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[str, ParsedRule | None]:
     """Split a subscription's text into its filter text and its parsed rule (None if it has no rule).
 
     Any lifetime and any `since` clause are removed. In the JSON form, the rule is the string under the key `then`. A
@@ -65,7 +65,7 @@ def _may_have_lifetime(text: str) -> bool:
     return "lifetime" in text.lower() or (text.startswith("{") and "\\u" in text)
 
 
-def _read(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
+def _read(text: str, limits: FilterLimits) -> tuple[str, ParsedRule | None]:
     text, _ = split_past(text)
     if THEN not in text.lower():
         return text, None  # fast path: most subscriptions have no rule
@@ -75,7 +75,7 @@ def _read(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
     if begin is None:
         return text, None
     try:
-        return text[: begin - len(THEN)], parse_query(text[begin:], limits)
+        return text[: begin - len(THEN)], parse_rule(text[begin:], limits)
     except FilterError as error:
         raise FilterError(error.reason, position=begin + (error.position or 0), limit=error.limit) from error
 
@@ -96,7 +96,7 @@ def is_shared(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> bool:
     return rule is not None and rule.shared
 
 
-def _read_json(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
+def _read_json(text: str, limits: FilterLimits) -> tuple[str, ParsedRule | None]:
     if len(text) > json_bytes_max(text, limits):
         return text, None
     try:
@@ -108,4 +108,4 @@ def _read_json(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
     rule = document.pop(THEN)
     if not isinstance(rule, str):
         raise FilterError(f"$.then: a rule is text, not {type(rule).__name__}")
-    return msgspec.json.encode(document).decode(), parse_query(rule, limits)
+    return msgspec.json.encode(document).decode(), parse_rule(rule, limits)

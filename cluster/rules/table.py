@@ -27,7 +27,7 @@ from cluster.rules.only import OnlyRow
 from cluster.rules.periods import PeriodRow
 from cluster.rules.quota import QuotaRow
 from cluster.rules.report import ReportRow, RunningReportRow
-from cluster.rules.rows import BYTES_SETTING, Arrival, FoldBudget, FoldLimits, Rule, RuleResult, full
+from cluster.rules.rows import BYTES_SETTING, RuleBudget, RuleInput, RuleLimits, RuleResult, RuleType, full
 from cluster.rules.silence import SilenceRow, WatchedRow
 from cluster.rules.skips import REASONS, Skips
 from cluster.rules.top import TopRow
@@ -48,24 +48,24 @@ NOTICE_GAP_US = 60_000_000
 KEYS_IGNORED = "new keys are ignored"
 SUMMARISED = "long windows are summarised, so a value can stay in its window 1 % too long"
 
-RowStep = tuple[int, Arrival | None]
+RowStep = tuple[int, RuleInput | None]
 """One input to a key's state, for replay: its time, and the reading or None for a timer."""
 
 
 @dataclass(slots=True)
-class FoldChanges:
+class RuleChanges:
     """The changes to a rule's state since it was last persisted."""
 
     rows: dict[Key, list[RowStep] | None]
     """The readings and timers applied to each changed key, or None if its state must be rewritten or deleted whole."""
-    waiting: dict[Arrival, int | None]
+    waiting: dict[RuleInput, int | None]
     """The timestamp of each reading added to the reorder buffer, or None for a reading removed from it."""
     clocks: dict[Key, None] = field(default_factory=dict)
     """The keys whose event-time clock has changed or was deleted."""
     timelines: dict[Key, None] = field(default_factory=dict)
     """The same for the timelines of forwarded keys."""
 
-    def step(self, key: Key, at_us: int, arrival: Arrival | None) -> None:
+    def step(self, key: Key, at_us: int, arrival: RuleInput | None) -> None:
         """Record that a reading, or a timer if `arrival` is None, was applied to a key's state."""
         steps = self.rows.setdefault(key, [])
         if steps is not None:
@@ -79,7 +79,7 @@ class RowTable:
         is_keyed: Whether the rule has `per` with attributes, so that its results name their key.
     """
 
-    def __init__(self, rule: Rule, limits: FoldLimits, budget: FoldBudget, *, is_keyed: bool) -> None:
+    def __init__(self, rule: RuleType, limits: RuleLimits, budget: RuleBudget, *, is_keyed: bool) -> None:
         self.rule = rule
         self.limits = limits
         self.budget = budget
@@ -97,13 +97,13 @@ class RowTable:
         """
         self._losses: dict[str, tuple[int, int]] = {}
         """For each kind of data loss: when the subscriber was last notified, and the number of losses since."""
-        self.changes: FoldChanges | None = None
+        self.changes: RuleChanges | None = None
         """Changes that are not yet persisted; None if the rule is not durable."""
         self.skips = Skips()
         self._is_keyed = is_keyed
 
     def take(
-        self, key: Key, at_us: int, arrival: Arrival, attributes: dict[str, Any], *, is_late: bool, fire_until_us: int
+        self, key: Key, at_us: int, arrival: RuleInput, attributes: dict[str, Any], *, is_late: bool, fire_until_us: int
     ) -> list[RuleResult]:
         """Fire the key's timers up to `fire_until_us`, apply a reading at `at_us`, and return the results."""
         known = self.rows.get(key)
@@ -156,7 +156,7 @@ class RowTable:
             (self.budget.own_fill / KEY_FILL, "folding.client_bytes"),
         )
 
-    def _shrink(self, key: Key, row: AnyRow, arrival: Arrival, at_us: int) -> list[RuleResult]:
+    def _shrink(self, key: Key, row: AnyRow, arrival: RuleInput, at_us: int) -> list[RuleResult]:
         """Reduce a row that has just grown as far as the budget requires, and return the results."""
         size = row.size
         results: list[RuleResult] = []
@@ -190,12 +190,14 @@ class RowTable:
         """Return whether a reorder buffer of `length` readings must release its oldest reading to save memory."""
         return self.budget.fill >= (BUFFER_FILL if length > LONG_BUFFER else LARGE_FILL)
 
-    def report_overflow(self, key: Key, arrival: Arrival, at_us: int, setting: str = BYTES_SETTING) -> list[RuleResult]:
+    def report_overflow(
+        self, key: Key, arrival: RuleInput, at_us: int, setting: str = BYTES_SETTING
+    ) -> list[RuleResult]:
         """Return a "full" notice that the reorder buffer has overflowed, unless one was sent recently."""
         return self._report(key, arrival, at_us, "readings are processed without waiting for earlier ones", setting)
 
     def _report(
-        self, key: Key, arrival: Arrival, at_us: int, loss: str, setting: str, *, at_once: bool = False
+        self, key: Key, arrival: RuleInput, at_us: int, loss: str, setting: str, *, at_once: bool = False
     ) -> list[RuleResult]:
         """Count one data loss, and return a "full" notice for the subscriber unless one was sent recently."""
         self._record_refusal(setting)

@@ -22,20 +22,20 @@ from cluster.language.context import Context
 from cluster.language.tree import INTEGER_LOWEST, Scalar
 from cluster.rules.compiled import RowMemory
 from cluster.rules.keys import Key, key_of_values, key_values
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import (
     BYTES_SETTING,
     ROW_SIZE,
-    Arrival,
-    FoldLimits,
-    FoldRow,
-    Rule,
+    RuleInput,
+    RuleLimits,
     RuleResult,
+    RuleType,
+    SavedRow,
     full,
     overflow,
     size_of,
 )
-from cluster.rules.spans import Readings
+from cluster.rules.spans import ReadingCount
 from cluster.rules.windows import NEVER, Number
 
 Place = tuple[Number, int]
@@ -56,7 +56,7 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
     score: Number
     """Lower scores rank higher."""
     time_us: int
-    arrival: Arrival
+    arrival: RuleInput
     given: bool = False
     """Whether the reading has been emitted.
 
@@ -76,7 +76,7 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
         return CANDIDATE_SIZE + size_of(self.arrival) + (NAME_SIZE + len(self.name) if self.name else 0)
 
 
-class TopRow(FoldRow, array_like=True, tag=13):
+class TopRow(SavedRow, array_like=True, tag=13):
     """The per-key state of a `top` rule."""
 
     unindexed: list[Candidate] = msgspec.field(default_factory=list)
@@ -155,13 +155,13 @@ class TopRow(FoldRow, array_like=True, tag=13):
         return self.candidates[-self.ranking[index][1]]
 
 
-class TopRule(Rule):
+class TopRule(RuleType):
     """Emits a "reading" result, with its rank, when a reading enters the top k."""
 
-    def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
+    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert query.top is not None
         assert query.by is not None
-        assert isinstance(query.within, int | Readings)
+        assert isinstance(query.within, int | ReadingCount)
         self._top, self._within, self._limit = query.top, query.within, limits.parts
         self._named_by = query.distinct or query.latest
         self._is_latest = query.latest is not None
@@ -172,7 +172,7 @@ class TopRule(Rule):
     def new(self, at_us: int) -> TopRow:
         return TopRow(time_us=at_us)
 
-    def take(self, row: TopRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
+    def take(self, row: TopRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the ranking, and return the results.
 
         The reading is ignored if its score is not a number, or if it lacks the `distinct` or `latest` attribute.
@@ -195,7 +195,7 @@ class TopRule(Rule):
             row.remove(old)
             removed.append(old)
         row.add(new)
-        if isinstance(self._within, Readings):
+        if isinstance(self._within, ReadingCount):
             if oldest := row.candidates.get(new.number - self._within.count):
                 row.remove(oldest)
                 removed.append(oldest)
@@ -337,7 +337,7 @@ class TopRule(Rule):
         return not row.candidates
 
     def retention_us(self, row: TopRow) -> int:
-        return NEVER if isinstance(self._within, Readings) else self._within
+        return NEVER if isinstance(self._within, ReadingCount) else self._within
 
     def describe(self, row: TopRow, now_us: int) -> str:
         return f"it is not among the first {self._top}; {len(row.candidates)} readings can still be"

@@ -13,9 +13,9 @@ import msgspec
 
 from cluster.language.context import Context
 from cluster.rules.keys import Key
-from cluster.rules.parsed import Query
-from cluster.rules.rows import Arrival, FoldBudget, FoldLimits, RuleResult
-from cluster.rules.running import Fold
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits, RuleResult
+from cluster.rules.running import RunningRule
 from cluster.rules.windows import NEVER
 
 PUBLISHER = "file"
@@ -30,8 +30,10 @@ class Trial:
         since_us: The time of the first recorded reading or, for a rule with `at`, the present time.
     """
 
-    def __init__(self, query: Query, since_us: int, limits: FoldLimits, budget: FoldBudget, context: Context) -> None:
-        self.fold = Fold(query, since_us, limits, budget, context)
+    def __init__(
+        self, query: ParsedRule, since_us: int, limits: RuleLimits, budget: RuleBudget, context: Context
+    ) -> None:
+        self.fold = RunningRule(query, since_us, limits, budget, context)
         if self.fold.gateways is not None:
             self.fold.gateways.live_us = NEVER
         self._now_us = since_us
@@ -56,9 +58,9 @@ class Trial:
         return self.fold.advance(self._now_us) if self.fold.due_us <= self._now_us else []
 
     def take(self, attributes: dict[str, Any]) -> list[RuleResult]:
-        """Give the rule a reading that matches the filter. Raises RefusedError like `Fold.take`."""
+        """Give the rule a reading that matches the filter. Raises RefusedError like `RunningRule.take`."""
         self._sequence += 1
-        arrival = Arrival(PUBLISHER, 1, self._sequence, self._now_us, _encode(attributes))
+        arrival = RuleInput(PUBLISHER, 1, self._sequence, self._now_us, _encode(attributes))
         results = self.fold.take(arrival, attributes, self._now_us)
         key = self.fold.last_key
         if key is not None and self.fold.skips.latest is None and key in self.fold.clocks:

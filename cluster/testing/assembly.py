@@ -13,7 +13,7 @@ from typing import Any
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
-from cluster.membership.member import Role, make_machine
+from cluster.membership.member import SliceMember, make_machine
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
@@ -32,7 +32,6 @@ from cluster.messages import (
     CutOutput,
     DiscardOutputMarks,
     Disconnect,
-    Drained,
     Event,
     Flush,
     Flushed,
@@ -53,6 +52,7 @@ from cluster.messages import (
     ReadOutput,
     ReadPast,
     Received,
+    RoundEnded,
     SealOutput,
     Send,
     SendClient,
@@ -118,7 +118,7 @@ class Assembly:
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
         self.coordinator = Coordinator(config, can_share=can_share)
-        self.roles: dict[Peer, Role] = {}
+        self.roles: dict[Peer, SliceMember] = {}
         self.incarnations: dict[Peer, int] = {}
         self.lanes: dict[tuple[Peer, Peer], deque[Message]] = {}
         """The messages in flight by (sender, receiver), oldest first. Empty queues have no entry."""
@@ -173,7 +173,7 @@ class Assembly:
     def drain(self, peer: Peer) -> None:
         """Signal to a simulated process that no more input is pending, so that it flushes its batches."""
         self._again.discard(peer)
-        self.feed(peer, Drained())
+        self.feed(peer, RoundEnded())
         if peer not in self._again:
             self.touched.discard(peer)
 
@@ -204,7 +204,7 @@ class Assembly:
         machine = make_machine(peer, incarnation, self._config)
         address = f"in-process:{peer.slot}" if peer.layer == CONNECTION_POINT else ""
         join = Join(incarnation, "in-process", 0, address, 0)
-        self.roles[peer] = Role(peer, join, machine, self._config)
+        self.roles[peer] = SliceMember(peer, join, machine, self._config)
         self.incarnations[peer] = incarnation
         if peer.layer == CONNECTION_POINT:
             disk = self.session_disks.setdefault(peer, SessionDisk())

@@ -19,22 +19,22 @@ from cluster.connection_point.journal import (
     ForgetMarks,
     OfSession,
     Recovered,
-    RemoveFold,
     RemovePublisher,
+    RemoveRetained,
+    RemoveRule,
     RemoveSubscription,
-    RemoveValid,
     RemoveWithdrawal,
     SaveBirth,
     SaveDeliveries,
     SavedSession,
-    SaveFold,
     SaveListening,
     SaveMark,
+    SaveRetained,
+    SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveValid,
+    SaveWatermark,
     SaveWithdrawal,
-    Took,
     Write,
 )
 from cluster.messages import Store
@@ -57,7 +57,7 @@ class SessionDisk:
         self.dead_letters: list[bytes] = []
         self._sessions: dict[int, _Rows] = {}
         self._took: dict[tuple[str, int], int] = {}
-        self._valid: dict[tuple[str, int, int], SaveValid] = {}
+        self._valid: dict[tuple[str, int, int], SaveRetained] = {}
         self._withdrawals: dict[SaveWithdrawal, None] = {}  # an ordered set, oldest first
         self._listening_us = 0
         self._births: dict[bytes, SaveBirth] = {}
@@ -94,7 +94,7 @@ class SessionDisk:
         match write:
             case DeadLetter(line):
                 self.dead_letters.append(line)
-            case Took(publisher, instance, sequence):
+            case SaveWatermark(publisher, instance, sequence):
                 self._took[publisher, instance] = sequence
             case RemovePublisher(publisher, instance):
                 self._took.pop((publisher, instance), None)
@@ -102,9 +102,9 @@ class SessionDisk:
                 self._listening_us = until_us
             case SaveBirth(key):
                 self._births[key] = write
-            case SaveValid(publisher, instance, sequence):
+            case SaveRetained(publisher, instance, sequence):
                 self._valid[publisher, instance, sequence] = write
-            case RemoveValid(publisher, instance, sequence):
+            case RemoveRetained(publisher, instance, sequence):
                 self._valid.pop((publisher, instance, sequence), None)
             case SaveWithdrawal():
                 self._withdrawals.pop(write, None)
@@ -129,13 +129,13 @@ class SessionDisk:
                 rows.subscriptions[number] = write
             case RemoveSubscription(_, number):
                 rows.subscriptions.pop(number, None)
-            case SaveFold(_, number, removed, records):
+            case SaveRule(_, number, removed, records):
                 keys = rows.folds.setdefault(number, {})
                 for key in removed:
                     keys.pop(key, None)
                 for key, part, record in records:
                     keys.setdefault(key, {})[part] = record
-            case RemoveFold(_, number):
+            case RemoveRule(_, number):
                 rows.folds.pop(number, None)
             case Append(_, first, last, entries):
                 rows.segments[last] = (first, last, entries)
@@ -165,7 +165,7 @@ class SessionDisk:
             )
             for session, rows in sorted(self._sessions.items())
         ]
-        took = [Took(*key, sequence) for key, sequence in self._took.items()]
+        took = [SaveWatermark(*key, sequence) for key, sequence in self._took.items()]
         births = sorted(one for one in self._births.values() if one.record)
         return Recovered(
             sessions, took, list(self._valid.values()), list(self._withdrawals), self._listening_us, births

@@ -16,7 +16,7 @@ from cluster.language.covering import covers
 from cluster.language.normal import Conjunction, NormalForm
 from cluster.language.printer import text_of
 from cluster.uplink.ends import EVERYTHING, Destination
-from cluster.uplink.store import State
+from cluster.uplink.store import OutboxState
 
 
 class UpstreamInterest:
@@ -27,7 +27,7 @@ class UpstreamInterest:
         text: The filter that was last heard, for the status.
     """
 
-    def __init__(self, state: State, grace_s: float) -> None:
+    def __init__(self, state: OutboxState, grace_s: float) -> None:
         self._grace_us = round(grace_s * 1e6)
         self._heard = _decoded(state.interest)
         self._is_reported = False
@@ -68,7 +68,7 @@ class UpstreamInterest:
         """Return whether a reading must wait for a subscriber that may still return."""
         return bool(self._awaited) and normal_matches(tuple(self._awaited), attributes)
 
-    def save(self, state: State) -> None:
+    def save(self, state: OutboxState) -> None:
         state.interest, state.awaited = self._saved
 
     def note(self) -> str:

@@ -42,7 +42,7 @@ from cluster.uplink.status import (
     WITHHELD,
     UplinkStatus,
 )
-from cluster.uplink.store import BIRTHS, UNREADABLE, DiskError, Entry, Numbered, Store, Waiting, decode_entry
+from cluster.uplink.store import BIRTHS, UNREADABLE, DiskError, Entry, Numbered, OutboxStore, Waiting, decode_entry
 from cluster.uplink.summaries import OBSOLETE, Summaries
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
@@ -69,7 +69,7 @@ class Uplink:
 
     def __init__(
         self,
-        store: Store,
+        store: OutboxStore,
         settings: OutboxSettings,
         route: Route,
         source: Source,

@@ -18,21 +18,21 @@ import msgspec
 
 from cluster.uplink.dating import Dating, Now, Times
 from cluster.uplink.reading import Reading
-from cluster.uplink.store import Entry, Numbered, State, Store, Waiting, decode_entry
+from cluster.uplink.store import Entry, Numbered, OutboxState, OutboxStore, Waiting, decode_entry
 
 ROW_BYTES = 16
 """The space that a waiting reading takes on disk beyond its encoded size."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_state = msgspec.msgpack.Decoder(State).decode
+_decode_state = msgspec.msgpack.Decoder(OutboxState).decode
 
 
 class Outbox:
     """Keeps the store and the counters in step. Methods that change anything need a `transaction`."""
 
-    def __init__(self, store: Store, boot_id: str, now: Now) -> None:
+    def __init__(self, store: OutboxStore, boot_id: str, now: Now) -> None:
         self.store = store
-        self._saved = store.load("state") or _encode(State())
+        self._saved = store.load("state") or _encode(OutboxState())
         self.state = _decode_state(self._saved)
         self.dating = Dating(msgspec.msgpack.decode(store.load("times") or _encode(Times()), type=Times), boot_id, now)
         self.numbered = [one for one in store.numbered() if one.sequence > self.state.acknowledged]

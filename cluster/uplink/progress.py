@@ -7,7 +7,7 @@ answer waits until the backlog has drained, and until everything sent before it 
 from __future__ import annotations
 
 from cluster.uplink.ends import Destination, Source
-from cluster.uplink.store import State
+from cluster.uplink.store import OutboxState
 
 BEHIND_US = 2_000_000
 """A reading that takes this long to reach the uplink is part of a backlog at the source. So may be those of the same
@@ -31,7 +31,7 @@ class ProgressReporter:
         if not self._source.is_open or (arrivals and arrivals[-1].time_us < source_now_us - BEHIND_US):
             self._current_at_us = uptime_us + BEHIND_US
 
-    def report(self, state: State, until_us: int, uptime_us: int, *, is_drained: bool) -> None:
+    def report(self, state: OutboxState, until_us: int, uptime_us: int, *, is_drained: bool) -> None:
         """Answer if possible. `is_drained` says whether every stored reading up to `until_us` has been numbered."""
         if not self._destination.wants_progress:
             self._due = None

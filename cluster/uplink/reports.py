@@ -18,9 +18,9 @@ from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted
 from cluster.rules.keys import Key, Per
 from cluster.rules.lexer import SECOND
 from cluster.rules.needs import ValueCheck, key_needs, value_needs
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.rules.report import BY_TIME, ReportRule
-from cluster.rules.rows import FoldLimits
+from cluster.rules.rows import RuleLimits
 from cluster.wire.frames import PlacedReport
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.reserved import SUMMARY
@@ -44,7 +44,7 @@ Slot = tuple[str, Key, int]
 class Contribution(NamedTuple):
     """What one reading adds to one report."""
 
-    report: Report
+    report: PlacedReport
     slot: Slot
     at_us: int
     values: list[Any]
@@ -57,14 +57,14 @@ class Contribution(NamedTuple):
         return is_finite and len(msgspec.msgpack.encode(self.attributes)) <= ATTRIBUTES_BYTES
 
 
-class Report:
+class PlacedReport:
     """One placed report. The constructor raises FilterError if this gateway cannot run its rule."""
 
     def __init__(self, placed: PlacedReport, form: NormalForm, permitted: NormalForm) -> None:
-        query = parse_query(placed.rule, WIDEST_LIMITS)
+        query = parse_rule(placed.rule, WIDEST_LIMITS)
         if not query.waits_for_gateways:
             raise FilterError("it is not a report with 'late'")
-        self.id, self.form, self.rule = placed.id, form, ReportRule(query, FoldLimits(), NO_CONTEXT)
+        self.id, self.form, self.rule = placed.id, form, ReportRule(query, RuleLimits(), NO_CONTEXT)
         self.needs_order = any(one.aggregate.function in BY_TIME for one in query.show or ())
         third_us = query.every // 3 if isinstance(query.every, int) else HOLD_MAX_US
         self.hold_us = min(max(min(third_us, query.late or 0), HOLD_MIN_US), HOLD_MAX_US)
@@ -97,7 +97,7 @@ class PlacedReports:
 
     def __init__(self, reports: Sequence[PlacedReport] = (), publishes: str = "") -> None:
         self.ids = {one.id for one in reports}
-        self.running: list[Report] = []
+        self.running: list[PlacedReport] = []
         self.wanted: NormalForm = ()
         self.unsummarised: NormalForm = ()
         self.problem = ""
@@ -109,7 +109,7 @@ class PlacedReports:
                 if len(self.running) >= REPORTS_MAX:
                     raise FilterError(f"a gateway summarises for at most {REPORTS_MAX} reports")
                 permitted = permitted or parse(publishes or "true", WIDEST_LIMITS).normal_form
-                self.running.append(Report(one, form, permitted))
+                self.running.append(PlacedReport(one, form, permitted))
             except FilterError as error:
                 self.unsummarised += form
                 self.problem = f"the report {one.rule[:100]!r} cannot run here: {error.reason}"

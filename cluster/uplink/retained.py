@@ -24,7 +24,7 @@ from cluster.mqtt.publishing import retained_key
 from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import TOPIC, Route
 from cluster.uplink.reading import Reading
-from cluster.uplink.store import TAKEN_PREFIX, Numbered, Store, decode_entry
+from cluster.uplink.store import TAKEN_PREFIX, Numbered, OutboxStore, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from cluster.wire.split import READINGS, publications_of
 
@@ -37,7 +37,7 @@ _LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000
 class RetainedValues:
     """Follows what the destination retains. `follow` and `readings` need a transaction."""
 
-    def __init__(self, store: Store, route: Route, source: Source, destination: Destination) -> None:
+    def __init__(self, store: OutboxStore, route: Route, source: Source, destination: Destination) -> None:
         self._store, self._route, self._source, self._destination = store, route, source, destination
         saved = store.load(DESTINATION)
         self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])

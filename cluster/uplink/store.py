@@ -66,7 +66,7 @@ class Numbered(msgspec.Struct, array_like=True, gc=False):
     """Whether a later reading has taken its key, so that it must not be retained."""
 
 
-class State(msgspec.Struct, array_like=True):
+class OutboxState(msgspec.Struct, array_like=True):
     """Everything else that is saved with each change of the readings."""
 
     mark: tuple[int, int] = (0, 0)
@@ -92,7 +92,7 @@ class State(msgspec.Struct, array_like=True):
     """The interest whose subscribers a restarted uplink waits for (`interest.py`), encoded like `interest`."""
 
 
-class Store(Protocol):
+class OutboxStore(Protocol):
     """The disk of an outbox. Every method raises DiskError, and those that write need a transaction."""
 
     def transaction(self) -> AbstractContextManager[None]:

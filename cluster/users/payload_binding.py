@@ -23,7 +23,7 @@ import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.payloads.binary import mentions
-from cluster.payloads.decoded import DECODED_BYTES, VALUES_MAX, Batch, TooLargeError, UndecodableError
+from cluster.payloads.decoded import DECODED_BYTES, VALUES_MAX, DecodedReadings, TooLargeError, UndecodableError
 from cluster.payloads.flattening import NAME_KEYS, SENSOR_COMMUNITY_LIST, key_name, named_values
 from cluster.payloads.formats import DECODERS, JSON_ERRORS, binary_candidates
 from cluster.payloads.mapping import child
@@ -92,7 +92,7 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
 
     Raises NotPermittedError if some values are ambiguous.
     """
-    if type(document) is Batch:
+    if type(document) is DecodedReadings:
         parts = ((*one.values, *one.source, *[("time", one.time_s)] * bool(one.time_s)) for one in document.readings)
         document = tuple(chain.from_iterable(parts))
     for node in _nodes_on_paths(document, roots):

@@ -32,8 +32,8 @@ from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.notes import DueWill, OlderValues
 from cluster.connection_point.past import replay
-from cluster.connection_point.rules.conditions.divisions import Cut
-from cluster.connection_point.rules.rule_subscription import FoldStatus
+from cluster.connection_point.rules.conditions.divisions import DivisionCut
+from cluster.connection_point.rules.rule_subscription import RuleStatus
 from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead
@@ -43,7 +43,7 @@ from cluster.rules.table import RowStep
 from cluster.spark.pipeline import columns
 from cluster.spark.pipeline import state as pipeline
 from cluster.uplink.dating import Times
-from cluster.uplink.store import Entry, Numbered, State
+from cluster.uplink.store import Entry, Numbered, OutboxState
 from cluster.uplink.summaries import Page
 from cluster.users.document import UsersDocument
 
@@ -131,14 +131,14 @@ def formats():
     scripts = store._OPEN, session_store._OPEN, outbox_file.SCHEMA
     coordinator, sessions, outbox = (describe_tables(":memory:", script) for script in scripts)
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
-    outbox += describe_types(state=State, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
+    outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
-    sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
-    sessions += describe_types(birth=SavedBirth, cut=Cut)
+    sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=RuleStatus)
+    sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
     others = [
         Format("sessions", session_store.FORMAT, sessions),
-        Format("rule-state", saved_state.FORMAT, describe_types(state=saved_state.FoldState, step=RowStep)),
+        Format("rule-state", saved_state.FORMAT, describe_types(state=saved_state.SavedRuleState, step=RowStep)),
         Format("replay", replay.FORMAT, describe_types(position=replay.SavedPosition)),
         Format("output", manifest.FORMAT, output),
         Format("history", index.FORMAT, history),

@@ -12,7 +12,7 @@ import msgpack
 import numpy as np
 
 from cluster.connection_point.delivery.queue.drops import Drops
-from cluster.connection_point.delivery.queue.outbox import REASONS, Chunk, Outbox, Position
+from cluster.connection_point.delivery.queue.outbox import REASONS, Chunk, MemoryQueue, Position
 from cluster.language.queue_policy import Policy
 from cluster.wire.columns import MASK_PAGE, UINT32, UINT64, pack
 
@@ -106,7 +106,7 @@ class Model:
         self.queue_bytes = rng.choice((100, 700, 1 << 20))
         self.frame_bytes = rng.choice((200, 1000, 1 << 20))
         self.kinds = rng.choice((2, 5, len(VALUES)))
-        self.outbox = Outbox(
+        self.outbox = MemoryQueue(
             window=self.window,
             flight_bytes=self.flight_bytes,
             queue_messages=self.queue_messages,

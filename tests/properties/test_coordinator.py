@@ -38,7 +38,7 @@ from cluster.messages import (
     Commit,
     Died,
     Disconnect,
-    Drain,
+    DisconnectClients,
     Emptied,
     EpochDone,
     Event,
@@ -176,7 +176,7 @@ class Process:
             case MoveClients(_, number):
                 self.asked = number
                 return [] if self.stubborn else [Emptied(number)]
-            case Drain():
+            case DisconnectClients():
                 return [Emptied(self.asked)] if self.asked else []
             case Serve():
                 self.asked = 0

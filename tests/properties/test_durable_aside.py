@@ -15,7 +15,7 @@ import pytest
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable import HeldSubscription
-from cluster.connection_point.durable.paused_queue import Shelf
+from cluster.connection_point.durable.paused_queue import PausedQueue
 from tests.support.cluster.durable_home import BIG, Home, chunk
 
 READ, OLD = 0, 1
@@ -195,7 +195,7 @@ def test_closing_thousands_goes_through_what_waits_once() -> None:
     home.session.set_aside(range(1000))
     home.session.push(chunk(1, 500, (7, 999)))
     home.sync()
-    with patch.object(Shelf, "put", autospec=True, side_effect=Shelf.put) as put:
+    with patch.object(PausedQueue, "put", autospec=True, side_effect=PausedQueue.put) as put:
         for number in range(999):
             home.session.close(number)
         home.sync()

@@ -9,9 +9,9 @@ import pytest
 
 from cluster.rules import records
 from cluster.rules.keys import key_of_values
-from cluster.rules.parser import parse_query
-from cluster.rules.records import FoldRecorder
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecorder
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import GRACE, SECOND, arrival_of
 
 START_S = 1_767_225_600
@@ -42,9 +42,9 @@ def device(rng, key="A"):
 
 def results(rule, stream, late_s, rng=None):
     """Return the results for the key A. With `rng`, the rule is sometimes stored and read back."""
-    query = parse_query(f"{rule} per k at t" + f" late {late_s}s" * bool(late_s))
-    fold, found, disk = Fold(query, START_S * SECOND), [], {}
-    recorder = FoldRecorder(fold)
+    query = parse_rule(f"{rule} per k at t" + f" late {late_s}s" * bool(late_s))
+    fold, found, disk = RunningRule(query, START_S * SECOND), [], {}
+    recorder = RuleRecorder(fold)
     for number, (second, attributes) in enumerate(sorted(stream, key=lambda one: one[0])):
         now_us = round((START_S + second) * SECOND)
         found += fold.advance(now_us - GRACE)
@@ -54,8 +54,8 @@ def results(rule, stream, late_s, rng=None):
             disk = {place: one for place, one in disk.items() if place[0] not in removed}
             disk |= {one[:2]: one for one in written}
             if rng.random() < 0.3:
-                fold = Fold(query, now_us)
-                recorder = FoldRecorder(fold)
+                fold = RunningRule(query, now_us)
+                recorder = RuleRecorder(fold)
                 recorder.read(sorted(disk.values()))
     found += fold.advance((START_S + 5000) * SECOND)
     return [

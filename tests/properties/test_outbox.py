@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from cluster.connection_point.delivery.queue.drops import Drops
-from cluster.connection_point.delivery.queue.outbox import REASONS, Outbox, Position
+from cluster.connection_point.delivery.queue.outbox import REASONS, MemoryQueue, Position
 from cluster.language.queue_policy import Policy
 from cluster.wire.columns import MASK_PAGE, UINT32, pack
 from tests.properties.outbox_support import POLICIES, Item, Model, chunk_of, items_of
@@ -110,7 +110,7 @@ def test_without_block_the_limits_hold_and_nobody_is_held_up(seed: int) -> None:
 
 def test_what_fits_in_flight_meets_no_policy() -> None:
     for policy in POLICIES:
-        outbox = Outbox(window=100, flight_bytes=1 << 20, queue_messages=1, queue_bytes=100, frame_bytes=1 << 20)
+        outbox = MemoryQueue(window=100, flight_bytes=1 << 20, queue_messages=1, queue_bytes=100, frame_bytes=1 << 20)
         outbox.set_policy(0, policy)
         outbox.push(chunk_of([Item(place, place, (0,), msgpack.packb({"key": 1}), {}) for place in range(60)]))
         assert sum(map(len, outbox.take())) == 60
@@ -129,9 +129,9 @@ def test_the_bursts_of_many_subscriptions_raise_the_limits_by_a_bounded_amount()
     assert 10_000 < outbox.queued_bytes <= 50_000
 
 
-def small(*, queue_messages: int = 3, window: int = 1) -> Outbox:
+def small(*, queue_messages: int = 3, window: int = 1) -> MemoryQueue:
     """Return an outbox whose window is used up."""
-    outbox = Outbox(
+    outbox = MemoryQueue(
         window=window, flight_bytes=1000, queue_messages=queue_messages, queue_bytes=10_000, frame_bytes=10_000
     )
     outbox.push(chunk_of([Item(0, 99, (0,), b"\x80", {})] * window))
@@ -139,7 +139,7 @@ def small(*, queue_messages: int = 3, window: int = 1) -> Outbox:
     return outbox
 
 
-def pushed(outbox: Outbox, *what: tuple[int, Any], numbers: tuple[int, ...] = (0,)) -> Position:
+def pushed(outbox: MemoryQueue, *what: tuple[int, Any], numbers: tuple[int, ...] = (0,)) -> Position:
     """Push one chunk of (sequence, key) and settle."""
     items = [Item(0, sequence, numbers, msgpack.packb({"key": key}), {}) for sequence, key in what]
     position = outbox.push(chunk_of(items))
@@ -147,7 +147,7 @@ def pushed(outbox: Outbox, *what: tuple[int, Any], numbers: tuple[int, ...] = (0
     return position
 
 
-def left(outbox: Outbox) -> list[int]:
+def left(outbox: MemoryQueue) -> list[int]:
     """Drain the outbox and return the sequence numbers in delivery order."""
     got = []
     while outbox.queued:
@@ -252,7 +252,7 @@ def test_waiting_values_of_one_publisher_share_frames() -> None:
 
 
 def test_impossible_counts_are_refused() -> None:
-    outbox = Outbox(window=10, flight_bytes=1000, queue_messages=10, queue_bytes=1000, frame_bytes=1000)
+    outbox = MemoryQueue(window=10, flight_bytes=1000, queue_messages=10, queue_bytes=1000, frame_bytes=1000)
     outbox.push(chunk_of([Item(1, 1, (0,), b"x", {}), Item(2, 2, (0,), b"y", {})]))
     outbox.take()
     assert not outbox.flight.consume(3)

@@ -11,12 +11,12 @@ import pytest
 from cluster import parse
 from cluster.config import ClientLimits, ValidSettings
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.retained.search import ValidSearch
+from cluster.connection_point.retained.search import RetainedSearch
 from cluster.connection_point.retained.store import (
     KEPT_BYTES,
-    Kept,
     Key,
-    ValidPublications,
+    RetainedEntry,
+    RetainedStore,
     inward,
     outward,
     well_formed,
@@ -37,9 +37,9 @@ def draw(rng: random.Random) -> tuple[Key, dict[str, Any]]:
     return key, attributes
 
 
-def answer(store: ValidPublications, text: str, now_ms: int, after: Key | None, rng: random.Random) -> ValidSearch:
+def answer(store: RetainedStore, text: str, now_ms: int, after: Key | None, rng: random.Random) -> RetainedSearch:
     """Fetch one page of search results, in steps of random size."""
-    piece = ValidSearch(parse(text).normal_form, after, most=3, most_bytes=400, most_looked_at=10, cost=1)
+    piece = RetainedSearch(parse(text).normal_form, after, most=3, most_bytes=400, most_looked_at=10, cost=1)
     while not piece.full:
         assert piece.step(store, now_ms, rng.randint(1, 4)) >= 1
     return piece
@@ -52,7 +52,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
     limit = rng.choice((5, 1000))
     disk = SessionDisk()
     settings = ValidSettings(publications=limit, bytes=rng.choice((4_000, 1 << 20)))
-    store = ValidPublications(settings, disk._write)
+    store = RetainedStore(settings, disk._write)
     model: dict[Key, tuple[int | None, dict[str, Any]]] = {}
     withdrawn: set[Key] = set()
     saved: set[Key] = set()
@@ -64,7 +64,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
             case "add" | "take" as way:
                 expires_ms = rng.choice((None, now_ms + rng.randint(1, 50)))
                 until_us = None if expires_ms is None else 1000 * expires_ms
-                kept = Kept(7, until_us, expires_ms, False, payload)
+                kept = RetainedEntry(7, until_us, expires_ms, False, payload)
                 room = len(store) < limit and store.bytes + len(payload) + KEPT_BYTES <= store._settings.bytes
                 fresh = key not in store and key not in withdrawn
                 if way == "take":
@@ -99,7 +99,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 assert store.settle(key[0], key[1], 1, key[2]) == bool(settled)
                 saved.update(settled)
             case "crash":
-                store = ValidPublications(settings, disk._write)
+                store = RetainedStore(settings, disk._write)
                 store.restore(disk.read(), 1000 * now_ms, now_ms)
                 model = {
                     one: held for one, held in model.items() if one in saved and (held[0] is None or held[0] > now_ms)
@@ -126,14 +126,14 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(30))
 def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_live(seed: int) -> None:
     rng = random.Random(seed)
-    stores = {slot: ValidPublications(ValidSettings(), lambda _: None) for slot in range(3)}
+    stores = {slot: RetainedStore(ValidSettings(), lambda _: None) for slot in range(3)}
     whole: dict[Key, dict[str, Any]] = {}
     for _ in range(60):
         key, attributes = draw(rng)
         if key not in whole:
             whole[key] = attributes
             for slot in rng.sample(range(3), rng.choice((1, 1, 2))):  # some were sent twice
-                stores[slot].add(key, Kept(7, None, None, rng.random() < 0.5, msgpack.packb(attributes)))
+                stores[slot].add(key, RetainedEntry(7, None, None, rng.random() < 0.5, msgpack.packb(attributes)))
     text = rng.choice(FILTERS)
     initial = Initial(0, encode_normal(parse(text).normal_form))
     initial.ask(stores)

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.config import Config
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 RECEIVER, OTHER, SOURCE = range(3)
@@ -23,7 +23,7 @@ class Stores:
         self.rng, self._channels = random.Random(seed), defaultdict(deque)
         self._journals = [Journal() for _ in range(3)]
         self.points = [
-            Validity(slot, 1, Config(), partial(self._send, slot), self._journals[slot]) for slot in range(3)
+            RetainedService(slot, 1, Config(), partial(self._send, slot), self._journals[slot]) for slot in range(3)
         ]
         for point in self.points:
             point.view(range(3))

@@ -10,8 +10,8 @@ import pytest
 from cluster import FilterError, parse
 from cluster.config import ValidSettings
 from cluster.connection_point.retained import index, search
-from cluster.connection_point.retained.search import ValidSearch
-from cluster.connection_point.retained.store import Kept, ValidPublications
+from cluster.connection_point.retained.search import RetainedSearch
+from cluster.connection_point.retained.store import RetainedEntry, RetainedStore
 from cluster.language.printer import literal_text, text_of
 from cluster.mqtt.topics import filter_of_topics
 
@@ -64,7 +64,7 @@ def pages(store, filter, now_ms=0, most=5):
     """Return the ids of all matches, and the work of finding them."""
     found, work, after, ended = [], 0, None, False
     while not ended:
-        page = ValidSearch(filter.normal_form, after, most=most, most_bytes=1 << 20, most_looked_at=1000, cost=1)
+        page = RetainedSearch(filter.normal_form, after, most=most, most_bytes=1 << 20, most_looked_at=1000, cost=1)
         while not page.full:
             store.build_index(4 * most)
             work += page.step(store, now_ms, most)
@@ -74,7 +74,7 @@ def pages(store, filter, now_ms=0, most=5):
 
 
 def add(store, key, attributes):
-    assert store.add(key, Kept(0, None, None, True, msgpack.packb(attributes))) is None
+    assert store.add(key, RetainedEntry(0, None, None, True, msgpack.packb(attributes))) is None
 
 
 @pytest.mark.full(after=1)
@@ -84,7 +84,7 @@ def test_an_indexed_search_equals_a_scan(seed, monkeypatch):
     monkeypatch.setattr(search, "SORTED_MAX", rng.choice((0, 3, 1000)))
     monkeypatch.setattr(index, "FEW", 2)
     monkeypatch.setattr(index, "UNION_MAX", 1000 if seed % 2 else 5)
-    store, model = ValidPublications(ValidSettings(), lambda _: None), {}
+    store, model = RetainedStore(ValidSettings(), lambda _: None), {}
     for turn in range(200):
         for _ in range(3 if turn else 60):
             key = (rng.choice("pq"), 0, rng.randrange(60))
@@ -103,7 +103,7 @@ def test_an_indexed_search_equals_a_scan(seed, monkeypatch):
 
 @pytest.fixture(scope="module")
 def town():
-    store = ValidPublications(ValidSettings(), lambda _: None)
+    store = RetainedStore(ValidSettings(), lambda _: None)
     topics = [f"home/d{number}/{name}" for number in range(1000) for name in ("state", "config", "power")]
     for number, topic in enumerate([*topics, "state/d7", "home/d7/state/raw/old"]):
         add(store, ("gateway", 0, number), {"topic": topic, "serial": number, "battery": number % 100})

@@ -10,12 +10,12 @@ import pytest
 
 from actors.storage.session_store import DeadLetters, SessionStore
 from bench.folds import RULES
-from cluster.connection_point.journal import SaveFold, SaveListening, SaveSession, SaveSubscription
+from cluster.connection_point.journal import SaveListening, SaveRule, SaveSession, SaveSubscription
 from cluster.rules import records
 from cluster.rules.outages import OUTAGES_MAX, Outages
-from cluster.rules.parser import parse_query
-from cluster.rules.records import FoldRecorder
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecorder
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import GRACE, SECOND, arrival_of, changes
 
 MORE = (
@@ -29,9 +29,9 @@ MORE = (
 @pytest.mark.parametrize("rule", [*RULES.values(), *MORE])
 def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(records, "SMALL_ROW_BYTES", 60)
-    rng, query = random.Random(rule), parse_query(rule)
-    whole, saved = Fold(query, 0), Fold(query, 0)
-    recorder = FoldRecorder(saved)
+    rng, query = random.Random(rule), parse_rule(rule)
+    whole, saved = RunningRule(query, 0), RunningRule(query, 0)
+    recorder = RuleRecorder(saved)
     writes = [SaveSession(1, b""), SaveSubscription(1, 0, rule, "block", b"")]
     time = 0.0
     with closing(SessionStore(tmp_path / "sessions.db", DeadLetters(tmp_path / "letters", 1000))) as store:
@@ -44,12 +44,12 @@ def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
             assert saved.take(arrival, attributes, now_us) == whole.take(arrival, attributes, now_us)
             if rng.random() < 0.5:
                 continue
-            writes.append(SaveFold(1, 0, *recorder.take()))
+            writes.append(SaveRule(1, 0, *recorder.take()))
             if rng.random() < 0.1:
                 store.write(writes)
                 writes = []
-                saved = Fold(query, now_us)
-                recorder = FoldRecorder(saved)
+                saved = RunningRule(query, now_us)
+                recorder = RuleRecorder(saved)
                 recorder.read(store.read().sessions[0].folds[0])
                 assert (saved.rows, saved.waiting(), saved.size) == (whole.rows, whole.waiting(), whole.size)
                 for fold in (saved, whole):
@@ -59,8 +59,8 @@ def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("rule", ["every 1h", "when mean(x, 1h) > 5 per all", "when x > 5 per all ordered"])
 def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
-    fold = Fold(parse_query(rule), 0)
-    recorder, written = FoldRecorder(fold), 0
+    fold = RunningRule(parse_rule(rule), 0)
+    recorder, written = RuleRecorder(fold), 0
     for number in range(5000):
         fold.take(arrival_of(number, number / 10, {"x": 1.5}), {"x": 1.5}, 1000 * SECOND)
         written += sum(len(record) for _, _, record in recorder.take()[1])
@@ -79,7 +79,7 @@ def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
 )
 def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
     """One reading arrives at 0 s. The connection point is down from 120 to 720 s, then receives the backlog."""
-    fold = Fold(parse_query(rule), 0)
+    fold = RunningRule(parse_rule(rule), 0)
     found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
     fold.pause(120 * SECOND, 720 * SECOND)
     for time in resent:
@@ -100,9 +100,9 @@ def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
 )
 def test_a_reading_that_is_retransmitted_after_two_outages_counts_neither(rule, accepted_s, expected) -> None:
     """The connection point is down from 120 to 720 s, and from 730 to 930 s."""
-    fold = Fold(parse_query(rule), 0)
+    fold = RunningRule(parse_rule(rule), 0)
     for begin_s, end_s in ((120, 720), (730, 930)):
-        restarted = Fold(fold.query, 0)
+        restarted = RunningRule(fold.query, 0)
         restarted.restore(fold.encoded())
         fold = restarted
         fold.pause(begin_s * SECOND, end_s * SECOND)
@@ -129,7 +129,7 @@ def test_outages_may_overlap_and_the_oldest_are_merged() -> None:
     ],
 )
 def test_the_grace_after_a_restart_delays_only_silence_and_ends_with_a_reading(rule, is_back, expected) -> None:
-    fold = Fold(parse_query(rule), 0)
+    fold = RunningRule(parse_rule(rule), 0)
     found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
     fold.pause(120 * SECOND, 720 * SECOND, 400 * SECOND)
     if is_back:
@@ -141,7 +141,7 @@ def test_the_grace_after_a_restart_delays_only_silence_and_ends_with_a_reading(r
 @pytest.mark.parametrize(("back_s", "silent_s"), [(None, 1400), (1200, 1500), (730, 1030)])
 def test_a_rule_with_event_time_has_the_same_grace(late, back_s, silent_s) -> None:
     """The last reading before the outage is at 100 s. With `late`, it is still buffered when the outage begins."""
-    fold, start_s = Fold(parse_query("silent 300 per all at t" + f" late {late}" * bool(late)), 0), 1_800_000_000
+    fold, start_s = RunningRule(parse_rule("silent 300 per all at t" + f" late {late}" * bool(late)), 0), 1_800_000_000
 
     def run_until(time_s):
         return [one.what for one in fold.advance((start_s + time_s) * SECOND)]
@@ -160,7 +160,7 @@ def test_a_rule_with_event_time_has_the_same_grace(late, back_s, silent_s) -> No
 
 
 def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
-    fold, day_us = Fold(parse_query("silent 10d per all"), 0), 86_400 * SECOND
+    fold, day_us = RunningRule(parse_rule("silent 10d per all"), 0), 86_400 * SECOND
     fold.take(arrival_of(0, 0, {}), {}, 0)
     assert [one.what for day in range(20) for one in fold.advance(day * day_us)] == ["silent"]
     assert [one.what for one in fold.take(arrival_of(1, 20 * day_us, {}), {}, 20 * day_us)] == ["back"]
@@ -180,10 +180,10 @@ EXTREMES = (2**64 - 1, -(2**63), 2**63, 1.7e308, -1.7e308, 0, -0.0, True, None, 
     ],
 )
 def test_whatever_a_reading_may_hold_can_be_saved(rule) -> None:
-    fold = Fold(parse_query(rule), 0)
+    fold = RunningRule(parse_rule(rule), 0)
     for number, (x, k) in enumerate(itertools.product(EXTREMES, repeat=2)):
         fold.take(arrival_of(number, 1, {"x": x, "k": k}), {"x": x, "k": k}, SECOND)
-        twin = Fold(fold.query, 0)
+        twin = RunningRule(fold.query, 0)
         twin.restore(fold.encoded())
         assert twin.size == fold.size
 
@@ -193,7 +193,7 @@ def test_rows_without_a_subscription_are_removed_when_the_file_is_opened(tmp_pat
     paths, rows = (tmp_path / "sessions.db", DeadLetters(tmp_path / "letters", 1000)), [(b"r", 0, b"row")]
     with closing(SessionStore(*paths)) as store:
         store.write([SaveSession(1, b""), SaveSubscription(1, 0, "", "block", b""), SaveListening(7)])
-        store.write([SaveFold(session, number, [], rows) for session, number in ((1, 0), (1, 1), (2, 0))])
+        store.write([SaveRule(session, number, [], rows) for session, number in ((1, 0), (1, 1), (2, 0))])
     with closing(SessionStore(*paths)) as store:
         found = store.read()
     assert ([one.folds for one in found.sessions], found.listening_us) == ([{0: rows}], 7)

@@ -14,10 +14,10 @@ import pytest
 from cluster.language.evaluate import evaluate
 from cluster.rules.compiled import RowMemory
 from cluster.rules.expression_parser import ExpressionParser
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.rules.printer import expression_text
-from cluster.rules.rows import Arrival
-from cluster.rules.running import Fold
+from cluster.rules.rows import RuleInput
+from cluster.rules.running import RunningRule
 from tests.support.rules.filters import filters, random_attributes
 from tests.support.rules.models import SECOND, condition, play, times, top
 
@@ -206,11 +206,11 @@ def test_ordered_readings_tell_the_same_however_they_come(seed: int) -> None:
     events = [(time, {"x": rng.randrange(10), "key": rng.randrange(3)}) for time in times(rng, 60, 3)]
 
     def told(order: Iterable[int]) -> list[tuple[str, int, int]]:
-        fold = Fold(parse_query("when x > 5 until x < 3 lasting 4s per key ordered"), 0)
+        fold = RunningRule(parse_rule("when x > 5 until x < 3 lasting 4s per key ordered"), 0)
         found = []
         for place in order:
             time, attributes = events[place]
-            arrival = Arrival("p", 1, place, time * SECOND, msgspec.msgpack.encode(attributes))
+            arrival = RuleInput("p", 1, place, time * SECOND, msgspec.msgpack.encode(attributes))
             found += fold.take(arrival, attributes, 10_000 * SECOND)
             found += fold.advance((time - 6) * SECOND)
         found += fold.advance(10_000 * SECOND)

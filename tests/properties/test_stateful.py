@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from cluster.language.queue_policy import Policy
-from cluster.messages import Drained, Run, client_key
+from cluster.messages import RoundEnded, Run, client_key
 from tests.properties.channel_support import Network
 from tests.properties.outbox_support import POLICIES, Model
 from tests.properties.stateful import SETTINGS
@@ -240,7 +240,7 @@ class DedupMachine(RuleBasedStateMachine):
                     self._acknowledged(publisher)
 
     def _look(self) -> None:
-        self.bench.feed(Drained())
+        self.bench.feed(RoundEnded())
         self.tokens += self.bench.tokens()
         for slot, _, name, sequence, _, _ in self.bench.handed():
             self.handed[name, slot].append(sequence)

@@ -11,9 +11,9 @@ from zoneinfo import ZoneInfo, reset_tzpath
 import pytest
 
 from cluster.errors import FilterError
-from cluster.rules.parser import parse_query
-from cluster.rules.rows import FoldLimits
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.rows import RuleLimits
+from cluster.rules.running import RunningRule
 from cluster.rules.spans import DAY, HOUR, WEEK, Calendar, Months
 from cluster.rules.windows import BUCKETS
 from tests.support.rules.models import SECOND, play, times, top
@@ -76,8 +76,8 @@ def test_a_summarised_window_is_exact_for_a_length_at_most_one_hundredth_longer(
     moments = times(rng, 900, 3)
     values = [rng.randrange(5) - (place if seed else -place) for place in range(900)]
     names = ("count", "sum", "first", "min", "max")
-    query = parse_query(f"show {', '.join(f'{name}(x) as {name}' for name in names)} within 400s")
-    fold = Fold(query, 0, FoldLimits(parts=150))
+    query = parse_rule(f"show {', '.join(f'{name}(x) as {name}' for name in names)} within 400s")
+    fold = RunningRule(query, 0, RuleLimits(parts=150))
     for end, (now, x) in enumerate(zip(moments, values, strict=True), 1):
         (report,) = fold.take(arrival_of(end, now, {"x": x}), {"x": x}, now * SECOND)
         earliest, latest = (sum(one <= now - length for one in moments) for length in (404, 400))
@@ -122,7 +122,7 @@ def test_a_subscriber_can_follow_the_ranking_by_latest_value(seed) -> None:
     """Applying each "reading" and "left" result to a set gives the top k after every reading."""
     rng = random.Random(seed)
     k, within = rng.choice((1, 2, 4)), rng.choice((5, 40))
-    fold = Fold(parse_query(f"top {k} by x desc within {within}s latest name"), 0)
+    fold = RunningRule(parse_rule(f"top {k} by x desc within {within}s latest name"), 0)
     newest, followed, names = {}, {}, []
     for place, now in enumerate(times(rng, 80, 3)):
         reading = {"name": rng.randrange(7), "x": rng.randrange(10)}

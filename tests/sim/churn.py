@@ -65,7 +65,7 @@ BOUNDED = {
     "Busiest._uncounted",
     "ConnectionPoint.answered",
     "ContextFilters._had",
-    "FoldedSubscription.taken",
+    "RuleSubscription.taken",
     "Folds._due",
     "Folds._taken",
     "GroupDeliveries._given",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cluster.conditions.publication import ResultWriter
 from cluster.conditions.runner import ConditionRunner, new_instance
 from cluster.connection_point.delivery import notification_intake
-from cluster.connection_point.retained.store import ValidPublications
+from cluster.connection_point.retained.store import RetainedStore
 from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.records import State
@@ -52,4 +52,4 @@ def results_pile_up(replace):
 
 @mutant("the results of a removed condition stay valid", seeds=10, scenario="conditions")
 def results_outlive_their_condition(replace):
-    replace(ValidPublications, "remove_all", lambda *_: None)
+    replace(RetainedStore, "remove_all", lambda *_: None)

@@ -6,7 +6,7 @@ from typing import Any
 
 import cluster.coordinator.recoveries as recoveries
 from cluster.access_point.machine import AccessPoint
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.coordinator.repairs import Repairs
 from cluster.exit_point.machine import ExitPoint
 from cluster.matcher.machine import Matcher
@@ -114,9 +114,9 @@ def never_repaired(replace: Replace) -> None:
 
 @mutant("a matcher is rebuilt only if it is the first holder of its key groups", seeds=0, scenario="failover_midway")
 def first_holder_alone_rebuilt(replace: Replace) -> None:
-    original = Changes._to_rebuild
+    original = PendingChanges._to_rebuild
 
-    def to_rebuild(self: Changes, view: View, *arguments: Any) -> Any:
+    def to_rebuild(self: PendingChanges, view: View, *arguments: Any) -> Any:
         return original(self, View(view.epoch, view.members, view.copies[0].owners), *arguments)
 
-    replace(Changes, "_to_rebuild", to_rebuild)
+    replace(PendingChanges, "_to_rebuild", to_rebuild)

@@ -22,7 +22,7 @@ from bench.common.scan import Scan
 from cluster.coordinator.machine import Coordinator
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.matcher.subscription_table import SubscriptionTable
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import Broadcast, Event, Instruction, Message, Received, Send, SubscriptionChange
 from cluster.view import View
 from cluster.wire.codec import decode_message, encode_message
@@ -192,7 +192,7 @@ class Frozen:
         return (type(thing).__name__, *parts)
 
 
-Machine = Role | Coordinator
+Machine = SliceMember | Coordinator
 
 
 class Pool:

@@ -32,7 +32,7 @@ from cluster.exit_point.machine import ExitPoint
 from cluster.matcher import machine as matcher
 from cluster.matcher import transfer
 from cluster.matcher.machine import Matcher
-from cluster.membership.member import Role, make_machine
+from cluster.membership.member import SliceMember, make_machine
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -41,12 +41,12 @@ from cluster.messages import (
     ClientBytes,
     ClientConnected,
     ClientKey,
-    Drained,
     Event,
     Instruction,
     OperatorRequest,
     Peer,
     Received,
+    RoundEnded,
     client_key,
     subscription_id,
 )
@@ -62,7 +62,7 @@ from tests.sim.exhaustive_machines import Pool, SmallTable
 
 CP = Peer(CONNECTION_POINT, 0)
 EAGER = (CONNECTION_POINT, ACCESS_POINT, EXIT_POINT)
-"""Layers that receive Drained immediately after buffering a message; see `exhaustive.py` for the reason."""
+"""Layers that receive RoundEnded immediately after buffering a message; see `exhaustive.py` for the reason."""
 
 EVERYTHING = "exists id"
 NOTHING = "missing id"
@@ -141,7 +141,9 @@ class Graph:
                 transfer, WINDOW_ENTRIES=1, ACK_ENTRIES=1, CHUNK_ENTRIES=1, EARNED_US=0, STEP_US=transfer.SEND_US
             ),
             patch.multiple(matcher, Index=Scan, SubscriptionTable=SmallTable, SWEEP_ENTRIES=1),
-            patch.multiple(assembly, Role=self._role, Coordinator=self._coordinator, make_machine=lambda *_: None),
+            patch.multiple(
+                assembly, SliceMember=self._role, Coordinator=self._coordinator, make_machine=lambda *_: None
+            ),
         ]
         for one in self._patches:
             one.start()
@@ -167,7 +169,9 @@ class Graph:
 
     def _role(self, peer: Peer, join: Any, _: None, config: Config) -> Handle:
         key = peer, join.incarnation
-        make: Callable[[], Role] = lambda: Role(peer, join, make_machine(peer, join.incarnation, config), config)  # noqa: E731
+        make: Callable[[], SliceMember] = lambda: SliceMember(
+            peer, join, make_machine(peer, join.incarnation, config), config
+        )
         return Handle(self.pool, self.pool.root(key, make))
 
     def _coordinator(self, config: Config, *disk: Any, **_) -> Handle:
@@ -185,7 +189,7 @@ class Graph:
     def machine_of(self, peer: Peer) -> Any:
         """Return a role's state machine in the loaded state. The caller must not modify it."""
         role = self.pool.machine(self._assembly.roles[peer].number)  # type: ignore[attr-defined]
-        assert isinstance(role, Role), f"{peer} is no role"
+        assert isinstance(role, SliceMember), f"{peer} is no role"
         return role.machine
 
     def coordinator(self) -> Coordinator:
@@ -427,8 +431,8 @@ class Graph:
         return moves + self._crashes(state, None) if self.scope.crash else moves
 
     def _busy(self, number: int) -> bool:
-        """Return whether Drained would have an effect in this state of a role."""
-        after, instructions = self.pool.step(number, Drained())
+        """Return whether RoundEnded would have an effect in this state of a role."""
+        after, instructions = self.pool.step(number, RoundEnded())
         return after != number or bool(instructions)
 
     @property
@@ -479,7 +483,7 @@ class Graph:
                 self._deliver(sender, receiver)
             case Move("drain", _, Peer() as peer):
                 self._tell(f"{peer} goes on by itself")
-                self._assembly.feed(peer, Drained())
+                self._assembly.feed(peer, RoundEnded())
             case Move("send", number=client):
                 what = f"{self.scope.change}s {self._changed}" if client == SUBSCRIBER else "publishes"
                 self._tell(f"{self._names[client]} {what}")
@@ -525,7 +529,7 @@ class Graph:
                 continue
             for peer, role in sorted(assembly_.roles.items()):
                 if peer.layer in EAGER and self._busy(role.number):  # type: ignore[attr-defined]
-                    assembly_.feed(peer, Drained())
+                    assembly_.feed(peer, RoundEnded())
                     break
             else:
                 return

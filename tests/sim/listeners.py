@@ -20,12 +20,12 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.protocol import ClientProtocol, Durable, Ended, Moving, Opened, Outcome, Restored
 from cluster.client.core.requests import Request
-from cluster.connection_point.journal import Took
+from cluster.connection_point.journal import SaveWatermark
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.wire.codec import FrameReader
 from tests.sim.client import NEVER, require
 from tests.sim.program import FORMER_MS
-from tests.sim.rule_logs import COUNTING, RULES, FoldLogs
+from tests.sim.rule_logs import COUNTING, RULES, RuleLogs
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -205,7 +205,7 @@ class Listeners:
             Listener(self, f"listener-{number}", durable=number < world.plan.durable_listeners)
             for number in range(world.plan.listeners)
         ]
-        self.logs = FoldLogs()
+        self.logs = RuleLogs()
         self._bursts = BURSTS if self.present else 0
 
     @property
@@ -246,7 +246,7 @@ class Listeners:
     def _trouble_home(self, peer: Peer) -> None:
         """Randomly pause a connection point's disk or crash it. Always crash if an acknowledged reading is unsaved."""
         world = self.world
-        unsaved = {write for write in world.assembly.session_disks[peer].asked() if isinstance(write, Took)}
+        unsaved = {write for write in world.assembly.session_disks[peer].asked() if isinstance(write, SaveWatermark)}
         acknowledged = (one for one in world.publications if one.acknowledged != NEVER)
         names = {(one.publisher.client_id, one.publisher.instance, one.sequence) for one in acknowledged}
         if unsaved & names or self.rng.random() < 0.1:

@@ -18,7 +18,7 @@ import numpy as np
 from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.delivery.queue.conflation import Claims, KeyAttributes
 from cluster.connection_point.delivery.queue.drops import DropLog
-from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
+from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
@@ -180,22 +180,22 @@ def closed_still_delivered(replace: Replace) -> None:
 
 @mutant("what already waits in the outbox survives the close of its subscription", seeds=40)
 def outbox_keeps_closed(replace: Replace) -> None:
-    replace(Outbox, "keep", lambda self, live: None)
+    replace(MemoryQueue, "keep", lambda self, live: None)
 
 
 @mutant("a run counts as delivered though it is beyond the limit of a subscriber's queue", seeds=60)
 def queue_admits_everything(replace: Replace) -> None:
-    replace(Outbox, "admits", lambda self, position: True)
+    replace(MemoryQueue, "admits", lambda self, position: True)
 
 
 @mutant("a full queue drops notifications of subscriptions with policy block", seeds=20)
 def block_is_dropped(replace: Replace) -> None:
-    original = Outbox.set_policy
+    original = MemoryQueue.set_policy
 
-    def set_policy(self: Outbox, number: int, policy: Policy) -> None:
+    def set_policy(self: MemoryQueue, number: int, policy: Policy) -> None:
         original(self, number, Policy("drop_oldest") if policy.name == "block" else policy)
 
-    replace(Outbox, "set_policy", set_policy)
+    replace(MemoryQueue, "set_policy", set_policy)
 
 
 @mutant("drops are not told to the client", seeds=20)
@@ -229,16 +229,16 @@ def outdated_not_counted(replace: Replace) -> None:
 
 @mutant("of what waits with one value latest_per_key keeps the oldest, not the newest", seeds=40)
 def oldest_per_key(replace: Replace) -> None:
-    original = Outbox._arrive
+    original = MemoryQueue._arrive
 
-    def arrive(self: Outbox, entry: Any, conflating: bool) -> None:
+    def arrive(self: MemoryQueue, entry: Any, conflating: bool) -> None:
         claims = self._attributes.claims(entry.chunk.numbers, entry.chunk.payload) if conflating else []
         if any(key in self._newest._claims for key, _ in claims):
             self.drops.add(entry.chunk, "latest_per_key")
         else:
             original(self, entry, conflating)
 
-    replace(Outbox, "_arrive", arrive)
+    replace(MemoryQueue, "_arrive", arrive)
 
 
 @mutant("for latest_per_key every value counts as the same", seeds=40)
@@ -259,12 +259,12 @@ def drops_under_one_name(replace: Replace) -> None:
 
 @mutant("a full queue of a subscription with policy disconnect drops the oldest", seeds=40)
 def disconnect_is_dropped(replace: Replace) -> None:
-    original = Outbox.set_policy
+    original = MemoryQueue.set_policy
 
-    def set_policy(self: Outbox, number: int, policy: Policy) -> None:
+    def set_policy(self: MemoryQueue, number: int, policy: Policy) -> None:
         original(self, number, Policy("drop_oldest") if policy.name == "disconnect" else policy)
 
-    replace(Outbox, "set_policy", set_policy)
+    replace(MemoryQueue, "set_policy", set_policy)
 
 
 @mutant("a subscribe is confirmed before the matchers have it", seeds=20)

@@ -21,8 +21,8 @@ from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import PendingChange, Session
 from cluster.connection_point.retained.initial_delivery import InitialDelivery
-from cluster.connection_point.subscribing.changes import Changes
-from cluster.messages import BringSession, DurableHomes, Send
+from cluster.connection_point.subscribing.changes import PendingChanges
+from cluster.messages import DurableHomes, PrepareMove, Send
 from tests.sim.mutants import Replace, mutant
 
 # Moves --------------------------------------------------------------------------------------------------------------
@@ -116,7 +116,7 @@ def owed_stays_behind(replace: Replace) -> None:
 def refused_by_the_last(replace: Replace) -> None:
     original = SessionReceiver._bring
 
-    def bring(self: SessionReceiver, sender: int, message: BringSession) -> None:
+    def bring(self: SessionReceiver, sender: int, message: PrepareMove) -> None:
         known = self._arrivals.get(message.client_id)
         original(self, sender, message)
         arrival = self._arrivals.get(message.client_id)
@@ -163,7 +163,7 @@ def homes_untold(replace: Replace) -> None:
 
 @mutant("changes of a subscription are confirmed in any order", seeds=0, scenario="moves_crash")
 def confirmed_in_any_order(replace: Replace) -> None:
-    def answered(self: Changes, numbers: list[int]) -> list[PendingChange]:
+    def answered(self: PendingChanges, numbers: list[int]) -> list[PendingChange]:
         found = []
         for number in numbers:
             if self.replay is not None:
@@ -175,7 +175,7 @@ def confirmed_in_any_order(replace: Replace) -> None:
                 found.append(change)
         return found
 
-    replace(Changes, "answered", answered)
+    replace(PendingChanges, "answered", answered)
 
 
 # Leaks

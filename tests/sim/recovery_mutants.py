@@ -17,7 +17,7 @@ from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.coordinator.recoveries import Recoveries
@@ -83,20 +83,20 @@ def sent_again_in_reverse(replace: Replace) -> None:
 
 @mutant("one subscription of each connection point is not sent to a new matcher", seeds=90, scenario="crash")
 def registry_hole(replace: Replace) -> None:
-    original = Changes._to_rebuild
+    original = PendingChanges._to_rebuild
 
-    def to_rebuild(self: Changes, view: View, matchers: Any, everything: bool, changes: Any) -> Iterator[Any]:
+    def to_rebuild(self: PendingChanges, view: View, matchers: Any, everything: bool, changes: Any) -> Iterator[Any]:
         for place, one in enumerate(original(self, view, matchers, everything, changes)):
             if place != len(changes):
                 yield one
 
-    replace(Changes, "_to_rebuild", to_rebuild)
+    replace(PendingChanges, "_to_rebuild", to_rebuild)
 
 
 @mutant("a subscription that was closed is sent to a new matcher all the same", seeds=10, scenario="member_crash")
 def removal_lost(replace: Replace) -> None:
     original = SubscriptionIntake.unsubscribe
-    original_rebuild = Changes._to_rebuild
+    original_rebuild = PendingChanges._to_rebuild
 
     def unsubscribe(self: SubscriptionIntake, session: Any, frame: Any) -> None:
         held = session.subscriptions.held.get(frame.number)
@@ -104,13 +104,13 @@ def removal_lost(replace: Replace) -> None:
         if held is not None:
             self._changes.__dict__.setdefault("closed", []).append((session, held))
 
-    def to_rebuild(self: Changes, *arguments: Any) -> Iterator[Any]:
+    def to_rebuild(self: PendingChanges, *arguments: Any) -> Iterator[Any]:
         yield from original_rebuild(self, *arguments)
         for session, held in self.__dict__.get("closed", []):
             yield session.access_point, held
 
     replace(SubscriptionIntake, "unsubscribe", unsubscribe)
-    replace(Changes, "_to_rebuild", to_rebuild)
+    replace(PendingChanges, "_to_rebuild", to_rebuild)
 
 
 @mutant("what a client that leaves during a recovery had subscribed to is not removed", seeds=0, scenario="crash")

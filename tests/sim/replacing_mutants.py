@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cluster.connection_point.journal import SaveValid
+from cluster.connection_point.journal import SaveRetained
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.retained.replacing import Claim, Replacing
-from cluster.connection_point.retained.store import Kept, ValidPublications
+from cluster.connection_point.retained.replacing import KeyClaim, Replacing
+from cluster.connection_point.retained.store import RetainedEntry, RetainedStore
 from tests.sim.mutants import Replace, mutant
 
 
@@ -22,7 +22,7 @@ def replaced_here_alone(replace: Replace) -> None:
 
 @mutant("nobody is asked for the versions that there are", seeds=40, scenario="keys")
 def versions_not_asked(replace: Replace) -> None:
-    def find(self: Replacing, claim: Claim) -> None:
+    def find(self: Replacing, claim: KeyClaim) -> None:
         self._decide(claim)
 
     replace(Replacing, "_find", find)
@@ -43,11 +43,11 @@ def acknowledged_before_replaced(replace: Replace) -> None:
     scenario="keys_moves",
 )
 def taken_without_asking(replace: Replace) -> None:
-    def take(self: ValidPublications, key: Any, valid: Kept) -> bool:
+    def take(self: RetainedStore, key: Any, valid: RetainedEntry) -> bool:
         self.take(key, valid)
         return False
 
-    replace(ValidPublications, "take_undecided", take)
+    replace(RetainedStore, "take_undecided", take)
 
 
 @mutant("claims that a crash has cut off are not completed", seeds=10, scenario="keys_crash")
@@ -57,15 +57,15 @@ def claims_not_taken_up(replace: Replace) -> None:
 
 @mutant("replacing keys are not on disk", seeds=30, scenario="keys_crash")
 def keys_not_on_disk(replace: Replace) -> None:
-    original = ValidPublications.__init__
+    original = RetainedStore.__init__
 
-    def begin(self: ValidPublications, settings: Any, write: Callable[[Any], None]) -> None:
+    def begin(self: RetainedStore, settings: Any, write: Callable[[Any], None]) -> None:
         def write_plain(one: Any) -> None:
-            write(one._replace(key="", version=0) if isinstance(one, SaveValid) else one)
+            write(one._replace(key="", version=0) if isinstance(one, SaveRetained) else one)
 
         original(self, settings, write_plain)
 
-    replace(ValidPublications, "__init__", begin)
+    replace(RetainedStore, "__init__", begin)
 
 
 @mutant("a new subscription is given an older publication after a newer one", seeds=0, scenario="keys")
@@ -81,18 +81,20 @@ def older_given_last(replace: Replace) -> None:
 
 @mutant("what is undecided is given", seeds=0, scenario="keys")
 def undecided_given(replace: Replace) -> None:
-    original = ValidPublications.entries
+    original = RetainedStore.entries
 
-    def entries(self: ValidPublications, *arguments: Any) -> Any:
+    def entries(self: RetainedStore, *arguments: Any) -> Any:
         for key, valid in original(self, *arguments):
             yield (
                 key,
-                valid if valid.decided else Kept(valid.time_us, valid.until_us, valid.expires_ms, False, valid.payload),
+                valid
+                if valid.decided
+                else RetainedEntry(valid.time_us, valid.until_us, valid.expires_ms, False, valid.payload),
             )
 
-    replace(ValidPublications, "entries", entries)
+    replace(RetainedStore, "entries", entries)
 
 
 @mutant("an earlier publication that is sent again replaces a later one", seeds=0, scenario="keys_moves")
 def sent_again_replaces_later(replace: Replace) -> None:
-    replace(ValidPublications, "is_followed", lambda *_: False)
+    replace(RetainedStore, "is_followed", lambda *_: False)

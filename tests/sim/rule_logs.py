@@ -16,12 +16,12 @@ from itertools import accumulate, groupby, islice
 from typing import Any
 from unittest.mock import patch
 
-from cluster.connection_point.rules.rule_resumption import FoldResumption
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.rule_resumption import RuleResumption
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.rules import records
 from cluster.rules.keys import key_of_values
-from cluster.rules.rows import Arrival, RuleResult
-from cluster.rules.running import Fold
+from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.running import RunningRule
 from tests.sim.client import require
 from tests.support.rules.models import condition
 
@@ -39,7 +39,7 @@ class Log:
     is_complete: Whether all due results have been emitted.
     """
 
-    taken: list[tuple[Arrival, dict[str, Any]]] = field(default_factory=list)
+    taken: list[tuple[RuleInput, dict[str, Any]]] = field(default_factory=list)
     told: list[RuleResult] = field(default_factory=list)
     late: bool = False
     pauses: list[tuple[int, int, int]] = field(default_factory=list)
@@ -202,23 +202,23 @@ RULES: dict[str, Callable[[Log], None]] = {
 """Maps each rule to a function that checks a fold's log and raises Violation for a wrong result."""
 
 
-class FoldLogs:
+class RuleLogs:
     """The logs of all folds in a run. `died_us` holds the time of each connection point's last crash, by slot."""
 
     def __init__(self) -> None:
-        self.all: dict[Fold, Log] = {}
+        self.all: dict[RunningRule, Log] = {}
         self.died_us: dict[int, int] = {}
         self._saved: list[Log] = []
 
-    def of(self, fold: Fold) -> Log:
+    def of(self, fold: RunningRule) -> Log:
         """Return a fold's log."""
         return self.all.setdefault(fold, Log())
 
     @contextmanager
     def noted(self) -> Iterator[None]:
         """Patch the folds to log their input and output while the context is active."""
-        take, numbered, head, resume = Fold.take, Fold._numbered, Fold.head, Fold.resume
-        restore, tick = FoldResumption.restore, Folds.tick
+        take, numbered, head, resume = RunningRule.take, RunningRule._numbered, RunningRule.head, RunningRule.resume
+        restore, tick = RuleResumption.restore, RuleRunner.tick
 
         def noted_take(fold, arrival, attributes, now_us):
             log = self.of(fold)
@@ -267,9 +267,11 @@ class FoldLogs:
                         require(all(fold.due_us <= row.due_us for row in fold.rows.values()), "a row without its timer")
 
         with (
-            patch.multiple(Fold, take=noted_take, _numbered=noted_numbered, head=noted_head, resume=noted_resume),
-            patch.object(FoldResumption, "restore", noted_restore),
-            patch.object(Folds, "tick", checked_tick),
+            patch.multiple(
+                RunningRule, take=noted_take, _numbered=noted_numbered, head=noted_head, resume=noted_resume
+            ),
+            patch.object(RuleResumption, "restore", noted_restore),
+            patch.object(RuleRunner, "tick", checked_tick),
             patch.object(records, "SMALL_ROW_BYTES", 100),  # also exercise incremental saving of rows
         ):
             yield

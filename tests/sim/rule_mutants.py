@@ -12,14 +12,14 @@ from unittest.mock import patch
 from cluster.client.core.delivery import Delivery
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.run_tokens import RunTokens
-from cluster.connection_point.rules.rule_resumption import FoldResumption
+from cluster.connection_point.rules.rule_resumption import RuleResumption
 from cluster.connection_point.rules.rule_subscription import Backlog
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.rules import running as fold_module
 from cluster.rules.condition import ConditionRule
 from cluster.rules.periods import PeriodRule
-from cluster.rules.running import Fold
+from cluster.rules.running import RunningRule
 from cluster.rules.top import TopRule
 from cluster.wire.frames import Notify
 from tests.sim.mutants import Replace, mutant
@@ -51,22 +51,22 @@ def told_is_judged_by_sequence(replace: Replace) -> None:
 
 @mutant("a rule begins anew on another connection, and nobody is told", seeds=20, scenario="folds")
 def restart_untold(replace: Replace) -> None:
-    original = Folds.open
+    original = RuleRunner.open
 
-    def open(self: Folds, session: Any, number: int, query: Any, *, again: bool, **more: Any) -> None:
+    def open(self: RuleRunner, session: Any, number: int, query: Any, *, again: bool, **more: Any) -> None:
         original(self, session, number, query, again=False, **more)
 
-    replace(Folds, "open", open)
+    replace(RuleRunner, "open", open)
 
 
 @mutant("what a rule remembers outlives its client", seeds=20, scenario="folds")
 def folds_outlive_the_client(replace: Replace) -> None:
-    replace(Folds, "forget", lambda *_: None)
+    replace(RuleRunner, "forget", lambda *_: None)
 
 
 @mutant("the clock makes nothing due", seeds=20, scenario="folds")
 def nothing_becomes_due(replace: Replace) -> None:
-    replace(Folds, "tick", lambda *_: None)
+    replace(RuleRunner, "tick", lambda *_: None)
 
 
 @mutant("what has left the window still competes for the first places", seeds=20, scenario="folds")
@@ -100,29 +100,29 @@ def urgent_before_what_is_held(replace: Replace) -> None:
 
 @mutant("the clock of the folds runs on during a recovery", seeds=40, scenario="folds_crash")
 def clock_runs_in_a_recovery(replace: Replace) -> None:
-    original = Folds.tick
+    original = RuleRunner.tick
 
     def tick(self):
         with patch.object(self._membership, "recovering", False):
             original(self)
 
-    replace(Folds, "tick", tick)
+    replace(RuleRunner, "tick", tick)
 
 
 @mutant("the time in which the connection point was away counts as silence", seeds=40, scenario="folds_homes")
 def pause_counts_as_silence(replace: Replace) -> None:
-    replace(Fold, "pause", lambda *_: None)
+    replace(RunningRule, "pause", lambda *_: None)
 
 
 @mutant("timers are not made from the rows when these are read", seeds=40, scenario="folds_homes")
 def timers_not_made_from_rows(replace: Replace) -> None:
-    original = Fold.resume
+    original = RunningRule.resume
 
     def resume(self, *given):
         original(self, *given)
         self._timers, self._scheduled = [], {}
 
-    replace(Fold, "resume", resume)
+    replace(RunningRule, "resume", resume)
 
 
 @mutant("the steps behind a large row are not taken again", seeds=40, scenario="folds_homes")
@@ -145,22 +145,22 @@ def delivered_before_the_rows(replace: Replace) -> None:
 
 @mutant("the new home folds while the former one still does", seeds=40, scenario="folds_moves")
 def both_homes_fold(replace: Replace) -> None:
-    original = Folds._fold
+    original = RuleRunner._fold
 
     def fold(self, folded, arrival, attributes):
-        return (Folds.feed if folded.awaits_state else original)(self, folded, arrival, attributes)
+        return (RuleRunner.feed if folded.awaits_state else original)(self, folded, arrival, attributes)
 
-    replace(Folds, "_fold", fold)
+    replace(RuleRunner, "_fold", fold)
 
 
 def _moved_with(replace: Replace, **other: Any) -> None:
-    original = Fold.encoded
+    original = RunningRule.encoded
 
     def encoded(self):
         with patch.multiple(self, **other):
             return original(self)
 
-    replace(Fold, "encoded", encoded)
+    replace(RunningRule, "encoded", encoded)
 
 
 @mutant("a move forgets the rows", seeds=40, scenario="folds_moves")
@@ -175,8 +175,8 @@ def move_forgets_the_numbers(replace: Replace) -> None:
 
 @mutant("the new home folds again what the former one took", seeds=40, scenario="folds_moves")
 def backlog_folded_again(replace: Replace) -> None:
-    original = FoldResumption.take_over
-    replace(FoldResumption, "take_over", lambda self, session, encoded, _: original(self, session, encoded, {}))
+    original = RuleResumption.take_over
+    replace(RuleResumption, "take_over", lambda self, session, encoded, _: original(self, session, encoded, {}))
 
 
 @mutant("a client's new session folds again what its former one took", seeds=40, scenario="folds_moves")

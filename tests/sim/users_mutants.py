@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.connection_point.delivery.guard import Guard
-from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
+from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.records import Session
 from cluster.connection_point.subscribing.filter_task import FilterTask
@@ -21,7 +21,7 @@ def no_guard(replace: Replace) -> None:
 
 @mutant("the guard looks at what comes, and not at what waits already", seeds=0, scenario="users")
 def queue_not_sifted(replace: Replace) -> None:
-    replace(Outbox, "sift", lambda *_: None)
+    replace(MemoryQueue, "sift", lambda *_: None)
 
 
 @mutant("the guard looks at what waits already, and not at what comes", seeds=20, scenario="users")
@@ -43,15 +43,15 @@ def guard_ends_too_early(replace: Replace) -> None:
 
 @mutant("notifications are counted as sent before the guard takes some away", seeds=0, scenario="users")
 def guard_after_numbering(replace: Replace) -> None:
-    original = Outbox.take
+    original = MemoryQueue.take
 
-    def take(self: Outbox) -> list[Chunk]:
+    def take(self: MemoryQueue) -> list[Chunk]:
         sieve, self._sieve = self._sieve, None
         chunks = original(self)
         self._sieve = sieve
         return chunks if sieve is None else [left for left in map(sieve, chunks) if len(left)]
 
-    replace(Outbox, "take", take)
+    replace(MemoryQueue, "take", take)
 
 
 @mutant("normal forms that come from disk are trusted", seeds=40, scenario="users_moves_crash")

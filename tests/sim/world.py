@@ -1,7 +1,7 @@
 """One simulation run: the cluster's state machines, the network, the clients and a seeded scheduler.
 
 Each step picks one possible event at random, by weight: deliver a message, deliver some bytes on a client socket, send
-Drained to a state machine, or perform a client action or fault. Messages travel on lanes (FIFO links), each with its
+RoundEnded to a state machine, or perform a client action or fault. Messages travel on lanes (FIFO links), each with its
 own speed; lanes may be paused. Each step advances the clock slightly, and all state machines get a Tick every 50 ms.
 
 After the last action, all faults are healed: lanes resume, and clients reconnect and consume. The cluster must then

@@ -5,8 +5,8 @@ from pyspark.sql import functions as F
 
 from cluster.readings import open_readings
 from cluster.rules.keys import key_values
-from cluster.rules.parser import parse_query
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.running import RunningRule
 from tests.spark.rules import DAY_S, compared, prove
 from tests.support.outside import MADRID_2017, needs_madrid
 from tests.support.rules.replay import SECOND, arrival_of
@@ -37,7 +37,7 @@ def test_means_by_local_day_equal_sparks(spark, tmp_path, days):
 
     rule = "show mean(no2), count() every 1d timezone 'Europe/Madrid' per station at time"
     now_us = 1_600_000_000 * SECOND
-    fold, reports = Fold(parse_query(rule), now_us), []
+    fold, reports = RunningRule(parse_rule(rule), now_us), []
     for number, (time, station, no2) in enumerate(readings):
         reading = {"time": time, "station": station, "no2": no2}
         reports += fold.take(arrival_of(number, now_us / SECOND, reading), reading, now_us)

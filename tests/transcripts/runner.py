@@ -42,7 +42,7 @@ from cluster.connection_point.journal import (
     DiscardAside,
     RemoveSubscription,
     SaveSubscription,
-    Took,
+    SaveWatermark,
     Write,
 )
 from cluster.language import Misfit, Seen
@@ -531,7 +531,7 @@ def show_write(write: Write) -> str:
     match write:
         case DeadLetter():
             return name
-        case Took(publisher, instance, sequence):
+        case SaveWatermark(publisher, instance, sequence):
             return f"{name} {publisher}/{instance} up to {sequence}"
         case Append(_, first, last):
             rest = f" aside {first - ASIDE}..{last - ASIDE}" if first >= ASIDE else f" {first}..{last}"

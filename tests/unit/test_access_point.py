@@ -22,7 +22,6 @@ from cluster.messages import (
     Changed,
     ChangeSubscriptions,
     Deliver,
-    Drained,
     Heartbeat,
     Instruction,
     LaneDown,
@@ -31,6 +30,7 @@ from cluster.messages import (
     Peer,
     Publications,
     Received,
+    RoundEnded,
     Run,
     Send,
     SubscriptionChange,
@@ -70,7 +70,7 @@ def test_a_batch_is_stamped_and_goes_to_every_matcher() -> None:
     view = view_with()
     machine = access_point(view)
     assert machine.handle(Received(EDGE, publications(("a", 5, 2), ("b", 1, 1)))) == []
-    (broadcast,) = machine.handle(Drained())
+    (broadcast,) = machine.handle(RoundEnded())
     assert isinstance(broadcast, Broadcast)
     assert broadcast.peers == (Peer(MATCHER, 1), Peer(MATCHER, 3), Peer(MATCHER, 5))
     batch = broadcast.message
@@ -83,7 +83,7 @@ def test_a_batch_is_stamped_and_goes_to_every_matcher() -> None:
 
 def test_nothing_to_send_sends_nothing() -> None:
     machine = access_point(view_with())
-    for event in (Drained(), Tick(5), LaneUp(EDGE), LaneDown(EDGE), Drained()):
+    for event in (RoundEnded(), Tick(5), LaneUp(EDGE), LaneDown(EDGE), RoundEnded()):
         assert machine.handle(event) == []
 
 
@@ -92,7 +92,7 @@ def test_what_gathered_goes_out_as_one_batch_in_order_of_arrival() -> None:
     machine.handle(Received(EDGE, publications(("a", 1, 2))))
     machine.handle(Received(OTHER_EDGE, publications(("b", 1, 1))))
     machine.handle(Received(EDGE, publications(("a", 3, 1))))
-    batch = batch_of(machine.handle(Drained()))
+    batch = batch_of(machine.handle(RoundEnded()))
     assert [(run.publisher, run.first_sequence) for run in batch.runs] == [("a", 1), ("b", 1), ("a", 3)]
     assert len(batch.payload) == 4
 
@@ -102,7 +102,7 @@ def test_a_full_batch_does_not_wait_for_the_end_of_the_round() -> None:
     assert machine.handle(Received(EDGE, publications(("a", 1, 3)))) == []
     batch = batch_of(machine.handle(Received(EDGE, publications(("b", 1, 2)))))
     assert sum(run.count for run in batch.runs) == 5
-    assert machine.handle(Drained()) == []
+    assert machine.handle(RoundEnded()) == []
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -117,7 +117,7 @@ def test_sequences_are_dense(seed: int) -> None:
         for _ in range(rng.randint(1, 4)):
             runs = [(rng.choice(names), 1, rng.randint(1, 5)) for _ in range(rng.randint(1, 3))]
             machine.handle(Received(EDGE, publications(*runs)))
-        batch = batch_of(machine.handle(Drained()))
+        batch = batch_of(machine.handle(RoundEnded()))
         assert batch.sequence == expected
         for run, exit_point, sequence in zip(batch.runs, batch.exit_points, batch.exit_sequences, strict=True):
             assert sequence == by_exit_point[exit_point]
@@ -135,7 +135,7 @@ def test_a_publisher_keeps_to_one_exit_point_whichever_way_it_comes() -> None:
         chosen = set()
         for machine in machines:
             machine.handle(Received(EDGE, message))
-            chosen |= set(batch_of(machine.handle(Drained())).exit_points)
+            chosen |= set(batch_of(machine.handle(RoundEnded())).exit_points)
         assert len(chosen) == 1
 
 
@@ -174,7 +174,7 @@ def test_a_change_does_not_overtake_what_was_gathered() -> None:
     out = machine.handle(Received(EDGE, ChangeSubscriptions([SubscriptionChange(1, 1, None)])))
     assert [type(one) for one in out] == [Broadcast, Send]
     machine.handle(Received(EDGE, publications(("a", 2, 1))))
-    assert batch_of(machine.handle(Drained())).sequence == 2
+    assert batch_of(machine.handle(RoundEnded())).sequence == 2
 
 
 def test_answers_go_back_to_the_connection_point_that_asked() -> None:
@@ -192,7 +192,7 @@ def test_it_holds_nothing_when_a_round_is_over() -> None:
     machine = access_point(view_with())
     for number in range(1, 200):
         machine.handle(Received(EDGE, publications(("a", number, 1))))
-        machine.handle(Drained())
+        machine.handle(RoundEnded())
     assert machine._gathered == []
     assert machine._gathered_count == 0
 
@@ -206,7 +206,7 @@ def test_what_it_does_not_expect_is_a_broken_invariant() -> None:
     fresh = AccessPoint(0, 1, Config())
     fresh.handle(Received(EDGE, publications(("a", 1, 1))))
     with pytest.raises(AssertionError, match="before a view"):
-        fresh.handle(Drained())
+        fresh.handle(RoundEnded())
 
 
 def test_each_batch_goes_to_the_copy_that_has_had_the_fewest_publications() -> None:
@@ -214,7 +214,7 @@ def test_each_batch_goes_to_the_copy_that_has_had_the_fewest_publications() -> N
     chosen = []
     for count in (5, 2, 2, 2, 1):
         machine.handle(Received(EDGE, publications(("a", 1, count))))
-        (broadcast,) = machine.handle(Drained())
+        (broadcast,) = machine.handle(RoundEnded())
         assert [peer.slot for peer in broadcast.peers] == broadcast.message.expect
         chosen.append((broadcast.message.copy, broadcast.message.expect))
     assert chosen == [(0, [0, 1]), (1, [2, 3]), (1, [2, 3]), (1, [2, 3]), (0, [0, 1])]
@@ -224,7 +224,7 @@ def test_a_large_message_of_one_publisher_is_spread_over_the_copies() -> None:
     machine = access_point(grid_view([[0], [1], [2]], access_points=(4,)), batch_publications=3)
     runs = publications(("a", 1, 2), ("a", 3, 2), ("a", 5, 3), ("a", 8, 1)).runs
     message = Publications(runs, struct.pack("<8I", 1, 2, 1, 1, 3, 1, 1, 2), b"abbcdeeefghh")
-    out = [*machine.handle(Received(EDGE, message)), *machine.handle(Drained())]
+    out = [*machine.handle(Received(EDGE, message)), *machine.handle(RoundEnded())]
     batches = [one.message for one in out]
     assert [(one.expect, one.runs, one.exit_sequences, one.payload) for one in batches] == [
         ([0], runs[:2], [1, 3], b"abbcd"),
@@ -246,7 +246,7 @@ def test_with_another_access_point_each_client_keeps_to_one_copy(prepared: bool)
         runs = [Run(f"p{client}", 1, client, first + at, 1, 99) for at in (0, 1) for client in got]
         payload = b"".join(bytes([run.client]) * run.first_sequence for run in runs)
         machine.handle(Received(EDGE, Publications(runs, pack(UINT32, [run.first_sequence for run in runs]), payload)))
-        for one in machine.handle(Drained()):
+        for one in machine.handle(RoundEnded()):
             batch = one.message
             for run, own in zip(batch.runs, cut(batch.payload, unpack(UINT32, batch.lengths)), strict=True):
                 assert own == bytes([run.client]) * run.first_sequence

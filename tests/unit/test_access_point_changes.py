@@ -22,7 +22,6 @@ from cluster.messages import (
     Changed,
     ChangeSubscriptions,
     Commit,
-    Drained,
     EpochDone,
     Flush,
     Instruction,
@@ -32,6 +31,7 @@ from cluster.messages import (
     Publications,
     Received,
     Retire,
+    RoundEnded,
     Run,
     Send,
     Settled,
@@ -106,7 +106,7 @@ class Bench:
         return batches(self.tell(by, Publications([run], struct.pack(f"<{count}I", *[1] * count), b"p" * count)))
 
     def drain(self) -> list[Any]:
-        return batches(self.machine.handle(Drained()))
+        return batches(self.machine.handle(RoundEnded()))
 
     def leave(self) -> list[Instruction]:
         """Commit and retire a view change that keeps the access points."""

@@ -11,8 +11,8 @@ from cluster.messages import (
     COORDINATOR_PEER,
     ClientConnected,
     CloseClient,
-    Drained,
     Received,
+    RoundEnded,
     SendClient,
     ServeClients,
     SuspendClients,
@@ -25,7 +25,7 @@ REPLY = SendClient(1, b"acknowledged")
 
 
 class Point:
-    """A fenced connection point with one client, to which every Drained event sends REPLY."""
+    """A fenced connection point with one client, to which every RoundEnded event sends REPLY."""
 
     def __init__(self, machines=MACHINES):
         config = Config(client_port=ClientPort(shared=True))
@@ -33,7 +33,7 @@ class Point:
         machine.parts.availability.serve()
 
         def handle(event):
-            return [REPLY] if event == Drained() else machine.handle(event)
+            return [REPLY] if event == RoundEnded() else machine.handle(event)
 
         self.fence, self.now_ms = Fence(SimpleNamespace(machine=machine, handle=handle), config), 1000
         for event in (Received(COORDINATOR_PEER, Witnesses(machines)), Tick(self.now_ms), ClientConnected(1)):
@@ -51,7 +51,7 @@ class Point:
         return self.fence.confirm(self.now_ms - age_ms, self.now_ms, by_store=by_store)
 
     def reply(self):
-        return self.fence.handle(Drained())
+        return self.fence.handle(RoundEnded())
 
 
 @pytest.mark.parametrize("by_store", [True, False])

@@ -12,7 +12,7 @@ from actors.cli import main
 from actors.web.console.alarms import acknowledgements, history, records, rules, screen
 from actors.web.console.alarms.muting import MuteRights
 from actors.web.console.sharing import SharedAnswers
-from actors.web.portal.alarm_log import Result
+from actors.web.portal.alarm_log import AlarmResult
 from cluster.client import connect
 from cluster.users.document import Role
 from cluster.users.permission import Permission
@@ -56,7 +56,7 @@ async def until_recorded(fleet, count):
 
 def result(number, what, since=None, condition="warm", **attributes):
     payload = msgspec.msgpack.encode(attributes)
-    return Result(condition, "T1", what, number, number, since or number, number, payload=payload)
+    return AlarmResult(condition, "T1", what, number, number, since or number, number, payload=payload)
 
 
 def recorded(results, stored=(), capacity=100):

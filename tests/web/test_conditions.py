@@ -6,7 +6,7 @@ import pytest
 
 from actors.web import conditions
 from actors.web.portal import alarm_log
-from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, Result
+from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
 from tests.web.fleet_site import WARM, fleet_of, json_when, truck
 from tests.web.support import STORED
 
@@ -79,7 +79,7 @@ async def test_imitations_rankings_and_keys_do_not_reach_the_public(tmp_path):
 
 def test_results_pair_up_in_any_order_and_the_log_is_bounded(monkeypatch):
     def result(what, at_s):
-        return Result("warm", "a", what, at_s, 1, at_s - 1, at_s, "a", ())
+        return AlarmResult("warm", "a", what, at_s, 1, at_s - 1, at_s, "a", ())
 
     log, active = AlarmLog(), ActiveAlarms()
     results = [result("left", 10), result("entered", 20), result("entered", 30), result("left", 40)]

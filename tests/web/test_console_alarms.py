@@ -12,7 +12,7 @@ from actors.web import users
 from actors.web.console import routes, sharing
 from actors.web.console.alarms import acknowledgements, history, records, screen, trial
 from actors.web.console.key import new_key
-from actors.web.portal.alarm_log import Result
+from actors.web.portal.alarm_log import AlarmResult
 from cluster.client import Client, connect
 from cluster.config import config_from
 from cluster.errors import ConnectionLostError, KittiwakeError
@@ -91,7 +91,7 @@ async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activati
 async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tmp_path):
     async with edge_broker(tmp_path) as broker:
         store = acknowledgements.Acknowledgements(records.RecordStore(broker.config), sharing.SharedAnswers())
-        await store.add([Result("warm", "T1", "entered", 5.0, 1, 4.0, 5.0)], "ana", "all", "", None)
+        await store.add([AlarmResult("warm", "T1", "entered", 5.0, 1, 4.0, 5.0)], "ana", "all", "", None)
         async with connect(broker.url) as reader:
             (real,) = await (await reader.subscribe(ACKNOWLEDGED, initial="valid")).caught_up()
         facts = fact_attributes(records.NAME, "all", Facts(0, "acknowledged", None, 1, 0, 0, False))

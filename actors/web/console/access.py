@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from actors.clients.service_login import internal_client
 from actors.web.console.key import read_key
-from actors.web.sessions import AccessDenied, Session, Sessions
+from actors.web.sessions import AccessDenied, WebSession, WebSessions
 from actors.web.site import Site
 from actors.web.users import KnownUsers, Visitor
 from cluster.client import Client
@@ -40,7 +40,7 @@ class Caller:
 
     site: Site
     users: KnownUsers
-    session: Session | None
+    session: WebSession | None
     """None for the console key."""
     has_users: bool
 
@@ -101,7 +101,7 @@ class Access:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._users = KnownUsers(site.config)
-        self.sessions = Sessions(self._users, self._authorise, "console")
+        self.sessions = WebSessions(self._users, self._authorise, "console")
 
     async def gate(self) -> Gate:
         return await self._users.gate()

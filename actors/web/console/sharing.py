@@ -19,13 +19,13 @@ VIEWS_MAX = 200
 log = logging.getLogger("kittiwake.web")
 
 
-class View(Protocol):
+class ConsoleView(Protocol):
     async def run(self) -> None:
         """Keep the view up to date until cancelled."""
 
 
 T = TypeVar("T")
-V = TypeVar("V", bound=View)
+V = TypeVar("V", bound=ConsoleView)
 
 
 class SharedAnswers:

@@ -21,7 +21,7 @@ from cluster.language import Filter, parse
 from cluster.language.fitting import Seen, fit_of
 from cluster.language.limits import FilterLimits
 from cluster.messages.documents import Document
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 
 SAMPLE_ROWS: Final = 10_000
@@ -34,7 +34,7 @@ LIVE_MAX = 1_000
 LIVE_FRAME_S: Final = 0.25
 
 
-def read_text(text: str, config: Config) -> tuple[Filter, Query | None]:
+def read_text(text: str, config: Config) -> tuple[Filter, ParsedRule | None]:
     """Parse a subscription, as text or JSON, into its filter and rule under the cluster's limits. Raises
     FilterError.
     """
@@ -48,7 +48,7 @@ def read_text(text: str, config: Config) -> tuple[Filter, Query | None]:
         raise FilterError(f"not JSON: {error}") from error
 
 
-def _canonical(parsed: Filter, rule: Query | None) -> str:
+def _canonical(parsed: Filter, rule: ParsedRule | None) -> str:
     return parsed.text if rule is None else f"{parsed.text} then {rule.text}"
 
 
@@ -92,7 +92,7 @@ async def tried(text: str, config: Config, sample: Callable[[], Awaitable[Sequen
 
 
 async def listen(
-    client: Client, parsed: Filter, rule: Query | None, send: Callable[[Document], Awaitable[None]]
+    client: Client, parsed: Filter, rule: ParsedRule | None, send: Callable[[Document], Awaitable[None]]
 ) -> None:
     """Subscribe to a filter, and stream its live matches to the browser.
 

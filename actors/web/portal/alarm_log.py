@@ -29,7 +29,7 @@ Occurrence = tuple[str, str, float]
 """The condition, the key and the `since` of an alarm. They stay the same if an edit publishes the alarm again."""
 
 
-class Result(NamedTuple):
+class AlarmResult(NamedTuple):
     """A condition's result that starts or ends an alarm. Times are Unix seconds."""
 
     condition: str
@@ -82,9 +82,9 @@ class ActiveAlarms:
     """The alarms that are active according to one subscription's retained and live results."""
 
     def __init__(self) -> None:
-        self.starts: dict[tuple[str, str, str], Result] = {}
+        self.starts: dict[tuple[str, str, str], AlarmResult] = {}
 
-    def add(self, result: Result) -> None:
+    def add(self, result: AlarmResult) -> None:
         if result.what in STARTS:
             self.starts[result.alarm] = result
         else:
@@ -95,10 +95,10 @@ class AlarmLog:
     """The recent results from all sources, in any order and with duplicates."""
 
     def __init__(self) -> None:
-        self._results: dict[tuple[str, str, str, float, int], Result] = {}
+        self._results: dict[tuple[str, str, str, float, int], AlarmResult] = {}
         self.overflowed = False
 
-    def add(self, result: Result) -> None:
+    def add(self, result: AlarmResult) -> None:
         self._results.setdefault(result[:5], result)
         if len(self._results) > RESULTS_MAX:
             del self._results[next(iter(self._results))]
@@ -106,8 +106,8 @@ class AlarmLog:
 
     def ended(self, active: ActiveAlarms, now_s: float) -> list[Alarm]:
         """Return the alarms that are no longer active and have a result in the last PERIOD_S, newest first."""
-        started: dict[tuple[str, str, str], Result] = {}
-        pairs: list[tuple[Result | None, Result]] = []
+        started: dict[tuple[str, str, str], AlarmResult] = {}
+        pairs: list[tuple[AlarmResult | None, AlarmResult]] = []
         for result in sorted(self._results.values(), key=lambda one: (one.at_s, one.sequence)):
             start = started.pop(result.alarm, None)
             if result.what in ENDS:
@@ -122,12 +122,12 @@ class AlarmLog:
         return [_alarm(start, last) for start, last in pairs if now_s - last.accepted_s <= PERIOD_S]
 
 
-def alarms_of(starts: Iterable[Result]) -> list[Alarm]:
+def alarms_of(starts: Iterable[AlarmResult]) -> list[Alarm]:
     """Return the alarms that began with these results and have no known end, newest first."""
     return [_alarm(start, start) for start in sorted(starts, key=lambda one: -one.since_s)]
 
 
-def _alarm(start: Result | None, last: Result) -> Alarm:
+def _alarm(start: AlarmResult | None, last: AlarmResult) -> Alarm:
     alarm = Alarm(last.condition, last.alarm[2], last.station, last.key, None, None, None, {})
     if last.what == "back":
         alarm.since, alarm.until = last.since_s, last.at_s

@@ -13,7 +13,7 @@ import msgspec
 from actors.web.about import About
 from actors.web.conditions import for_map, result_of, shows_keys
 from actors.web.files import FOLDER
-from actors.web.portal.alarm_log import KEY_CHARACTERS, Result
+from actors.web.portal.alarm_log import KEY_CHARACTERS, AlarmResult
 from actors.web.push.records import Owner, Phone, PushedAlarm
 from actors.web.users import MAP_CLIENT
 from cluster.client import Notification
@@ -42,7 +42,7 @@ class Audience:
             for path in FOLDER.glob("words/*.json")
         }
 
-    def start_of(self, one: Notification) -> Result | None:
+    def start_of(self, one: Notification) -> AlarmResult | None:
         """Return what is stored of a result that starts an alarm, or None if it is about a ranking."""
         if (result := result_of(one)) is None or "since" not in one.attributes:
             return None
@@ -50,7 +50,7 @@ class Audience:
         station = result.station and result.station[:KEY_CHARACTERS]
         return result._replace(key=result.key[:KEY_CHARACTERS], station=station, payload=_shortened(one._payload))
 
-    def may_see(self, owner: Owner, start: Result) -> bool:
+    def may_see(self, owner: Owner, start: AlarmResult) -> bool:
         settings = self._settings
         if settings.conditions is not None and start.condition not in settings.conditions:
             return False
@@ -69,7 +69,7 @@ class Audience:
     def is_removed(self, owner: Owner) -> bool:
         return self._gate.has_removed(owner.user, owner.identity)
 
-    def selector(self, start: Result, one: Notification) -> Callable[[Phone], bool]:
+    def selector(self, start: AlarmResult, one: Notification) -> Callable[[Phone], bool]:
         """Return a test of whether a phone has chosen this alarm and may see it."""
         may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=one._payload)))
         lat, lon = (one.attributes.get(name) for name in (self._columns.latitude, self._columns.longitude))

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec import Meta
 
 from actors.web.console.alarms.records import RecordStore
-from actors.web.portal.alarm_log import Result
+from actors.web.portal.alarm_log import AlarmResult
 from actors.web.push.protocol import PushAddress
 from actors.web.site import Site
 from cluster.helpers.turns import in_turns
@@ -71,7 +71,7 @@ class PushedAlarm(msgspec.Struct):
 
     tag: str
     """Identifies the condition and key. On the phone, a message replaces the previous one with the same tag."""
-    start: Result
+    start: AlarmResult
     ended_s: float | None
     states: bytearray
     """NOT_CHOSEN, WAITING or SENT for each phone's place, regarding the newest message."""

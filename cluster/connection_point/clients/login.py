@@ -9,7 +9,7 @@ from cluster.config import Config
 from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.referrals import Referrals
-from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.clients.traces import describe, trace_event
 from cluster.connection_point.durable.durable_sessions import DurableSessions
@@ -67,7 +67,7 @@ class Login:
         config: Config,
         connections: Connections,
         authentication: Authentication,
-        sessions: Sessions,
+        sessions: SessionFactory,
         resident_sessions: ResidentSessions,
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import cache, partial
 
 from cluster.config import Config
-from cluster.connection_point.delivery.queue.outbox import Outbox
+from cluster.connection_point.delivery.queue.outbox import MemoryQueue
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
@@ -27,7 +27,7 @@ SESSIONS_PER_INCARNATION = 1 << 20
 _access_point = cache(partial(Peer, ACCESS_POINT))  # so that the sessions share these objects
 
 
-class Sessions:
+class SessionFactory:
     """Creates sessions. After each restart, session numbers come from a new range, so that none is reused."""
 
     def __init__(
@@ -84,9 +84,9 @@ class Sessions:
         session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 
-    def outbox(self, window: int) -> Outbox:
+    def outbox(self, window: int) -> MemoryQueue:
         """Return an empty queue for a client that accepts `window` notifications in flight."""
-        return Outbox(
+        return MemoryQueue(
             window=window,
             flight_bytes=self._flow.flight_bytes,
             queue_messages=self._flow.queue_messages,

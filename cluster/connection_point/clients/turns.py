@@ -1,6 +1,6 @@
 """Schedules the clients' frames so that no client can starve the others.
 
-Each client has an allowance of processing time per round; a round ends with the Drained event. Frames beyond the
+Each client has an allowance of processing time per round; a round ends with the RoundEnded event. Frames beyond the
 allowance wait in the connection's backlog for a later round, and its socket is paused meanwhile. Frames also wait while
 the client's write buffer is full, and while `ClientRequests` cannot accept them.
 """
@@ -13,12 +13,12 @@ from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.clients.connections import LOST, Connections
 from cluster.connection_point.clients.traces import trace_frame
 from cluster.connection_point.records import TURN_US, Connection, Refusal
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.errors import CodecError
 from cluster.messages import Again
 from cluster.wire.codec import decode_client_frame
@@ -54,8 +54,8 @@ class Turns:
         out: Output,
         connections: Connections,
         client_requests: ClientRequests,
-        changes: Changes,
-        validity: Validity,
+        changes: PendingChanges,
+        validity: RetainedService,
     ) -> None:
         self._clock = clock
         self._membership = membership

@@ -23,7 +23,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.users.permission import Permission
 from cluster.wire import columns
 from cluster.wire.split import is_split, narrowed
@@ -85,7 +85,7 @@ class Guard:
             chunk = replace(chunk, lengths=columns.pack(columns.UINT32, map(len, payloads)), payload=payload)
         return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
 
-    def admitted_valid(self, publications: Iterable[ValidPublication]) -> list[ValidPublication]:
+    def admitted_valid(self, publications: Iterable[RetainedPublication]) -> list[RetainedPublication]:
         """Return the retained publications that the client may receive.
 
         All are tested regardless of their timestamp, because the query that found them may predate the permission.

@@ -20,7 +20,7 @@ from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
-from cluster.connection_point.journal import Journal, RemovePublisher, Took
+from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermark
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import admitted
@@ -32,7 +32,7 @@ from cluster.connection_point.rules.conditions.audience import (
     takes_results_only,
     without_internal,
 )
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.table import ClientTable
@@ -58,7 +58,7 @@ class NotificationIntake:
         watermarks: Watermarks,
         journal: Journal,
         tokens: RunTokens,
-        folds: Folds,
+        folds: RuleRunner,
         replays: Replays,
         writer: NotificationWriter,
         rule_keys: int,
@@ -212,7 +212,7 @@ class NotificationIntake:
     def _save_watermarks(self, chunk: Chunk) -> None:
         """Persist the highest sequence number of each publisher in the chunk, to detect duplicates after a restart."""
         for publisher, instance, _ in chunk.runs:
-            self._journal.write(Took(publisher, instance, self._watermarks.upto((publisher, instance))))
+            self._journal.write(SaveWatermark(publisher, instance, self._watermarks.upto((publisher, instance))))
 
     def _enqueue(self, session: Session, chunk: Chunk, exit_point: int, message: Deliver, runs: list[int]) -> None:
         position = session.queue.push(chunk)

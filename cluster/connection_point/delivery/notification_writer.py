@@ -19,7 +19,7 @@ from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import DurableSession
-from cluster.connection_point.migration.rule_moves import FoldMoves
+from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial_delivery import InitialDelivery
 from cluster.connection_point.state.clock import Clock
@@ -49,7 +49,7 @@ class NotificationWriter:
         connections: Connections,
         tokens: RunTokens,
         initial_delivery: InitialDelivery,
-        fold_moves: FoldMoves,
+        fold_moves: RuleMoves,
     ) -> None:
         self._fold_moves = fold_moves
         self._flow = config.flow

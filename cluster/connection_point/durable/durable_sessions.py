@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.shared_groups import group_member
 from cluster.connection_point.durable import DurableSession
@@ -24,13 +24,13 @@ from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import NO_OUTBOX, Refusal, Session
-from cluster.connection_point.retained.service import Validity
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.filters import ContextFilters
 from cluster.language.context import names_in
 from cluster.messages import (
@@ -62,13 +62,13 @@ class DurableSessions:
         watermarks: Watermarks,
         client_names: ClientNames,
         resident_sessions: ResidentSessions,
-        sessions: Sessions,
+        sessions: SessionFactory,
         mqtt_sessions: MqttSessions,
         publication_intake: PublicationIntake,
-        changes: Changes,
+        changes: PendingChanges,
         client_departure: ClientDeparture,
-        validity: Validity,
-        folds: Folds,
+        validity: RetainedService,
+        folds: RuleRunner,
         replays: Replays,
     ) -> None:
         self._replays = replays

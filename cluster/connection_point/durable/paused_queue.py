@@ -20,15 +20,15 @@ import msgspec
 
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
-from cluster.connection_point.durable.queue import Share
+from cluster.connection_point.durable.queue import SessionUsage
 from cluster.connection_point.journal import ASIDE, Append, DiscardAside, Write
 from cluster.wire import columns
 
 
-class Shelf:
+class PausedQueue:
     """The notifications that one durable session stores for its paused (set aside) subscriptions."""
 
-    def __init__(self, session: int, share: Share, config: Durable) -> None:
+    def __init__(self, session: int, share: SessionUsage, config: Durable) -> None:
         self._session = session
         self._share = share
         self._config = config

@@ -38,7 +38,7 @@ class SharedUsage:
         return self.bytes + self.carried - limit if self.carried > limit else self.bytes
 
 
-class Share:
+class SessionUsage:
     """One session's access to the `SharedUsage`, which counts the session's bytes for its user.
 
     The bytes that a migrated session has *carried* here are counted apart, so that they evict nothing from any queue.
@@ -94,7 +94,7 @@ class UnsettledQueue:
         "stored", "unstored",
     )  # fmt: skip
 
-    def __init__(self, number: int, share: Share, config: Durable) -> None:
+    def __init__(self, number: int, share: SessionUsage, config: Durable) -> None:
         self._number = number
         self._share = share
         self._config = config

@@ -20,7 +20,7 @@ from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.store import Key
 from cluster.helpers.empty import NO_DICT, NO_LIST
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.wire import columns
 
 RESERVED = 1 << 32
@@ -44,7 +44,7 @@ class ReservedPlace:
     last: int
 
 
-class Places:
+class Reservations:
     """The ranges of positions that one session's queue reserves for new subscriptions' retained publications."""
 
     __slots__ = ("_places", "_queue", "closed", "initials", "serving")
@@ -89,7 +89,7 @@ class Places:
         self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
         self.serving[number] = self.initials[number] = initial
 
-    def give(self, number: int, publications: Iterable[ValidPublication], *, blocks: bool) -> list[int]:
+    def give(self, number: int, publications: Iterable[RetainedPublication], *, blocks: bool) -> list[int]:
         """Queue retained publications at the positions reserved for the subscription, and return those positions.
 
         The caller must sort the queue if it already has later entries.

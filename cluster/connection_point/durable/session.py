@@ -27,10 +27,10 @@ from cluster.connection_point.durable.entries import (
 )
 from cluster.connection_point.durable.losses import DAMAGED, Losses
 from cluster.connection_point.durable.marks import SessionMarks
-from cluster.connection_point.durable.paused_queue import Shelf
-from cluster.connection_point.durable.queue import Share, SharedUsage, UnsettledQueue
+from cluster.connection_point.durable.paused_queue import PausedQueue
+from cluster.connection_point.durable.queue import SessionUsage, SharedUsage, UnsettledQueue
 from cluster.connection_point.durable.recent_publishers import RecentPublishers
-from cluster.connection_point.durable.reservations import RESERVED, Places
+from cluster.connection_point.durable.reservations import RESERVED, Reservations
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.durable.unread import UnreadSubscriptions
@@ -49,7 +49,7 @@ from cluster.connection_point.journal import (
 from cluster.connection_point.retained.initial import Initial
 from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.messages.handover import SharedMatch
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
@@ -71,10 +71,10 @@ SPARED = 250_000
 It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
 """
 CARRIED = 0
-"""The key of `Share.carried` among the stored delivery counts. It is no position, so earlier releases ignore it."""
+"""The key of `SessionUsage.carried` among the stored delivery counts. It is no position, so earlier releases ignore it."""
 
 
-_NO_SHELF = Shelf(0, Share(SharedUsage(), ""), Durable())
+_NO_SHELF = PausedQueue(0, SessionUsage(SharedUsage(), ""), Durable())
 """The shelf of all sessions that have never set a subscription aside. It stays empty."""
 
 
@@ -135,7 +135,7 @@ class DurableSession(SessionQueue):
         self.publishers = RecentPublishers()
         self.identity = ""
         """The `Permission.identity` of the session's user."""
-        self._share = Share(usage, client_id)
+        self._share = SessionUsage(usage, client_id)
         self.receives: str | None = None
         """The user's receive permission at the time when the session's rules built their state.
 
@@ -159,7 +159,7 @@ class DurableSession(SessionQueue):
         self._is_outdated = True
         """Whether the stored state needs more than the deletion of its acknowledged notifications."""
         self._queue = UnsettledQueue(number, self._share, config)
-        self._places = Places(self._queue)
+        self._places = Reservations(self._queue)
         self._delivery_progress = DeliveryProgress(self._queue, config, flow, frame_bytes)
         self._losses = Losses()
         self._shelf = _NO_SHELF
@@ -449,7 +449,7 @@ class DurableSession(SessionQueue):
 
     def _with_shelf(self) -> UnreadSubscriptions:
         if self._unread is None:
-            self._shelf = Shelf(self.number, self._share, self._config)
+            self._shelf = PausedQueue(self.number, self._share, self._config)
             self._unread = UnreadSubscriptions(
                 self._shelf, self._queue, self._delivery_progress, self._settlement, self._losses
             )
@@ -492,7 +492,7 @@ class DurableSession(SessionQueue):
                 return True
         return self._queue.half_empty
 
-    def give(self, number: int, publications: Iterable[ValidPublication]) -> None:
+    def give(self, number: int, publications: Iterable[RetainedPublication]) -> None:
         """Queue retained publications for a subscription, and write them with the journal's current batch."""
         entries = self._queue.entries
         last = next(reversed(entries)) if entries else 0

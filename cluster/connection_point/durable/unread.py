@@ -12,7 +12,7 @@ from dataclasses import replace
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.losses import QUOTA, Losses
-from cluster.connection_point.durable.paused_queue import Shelf
+from cluster.connection_point.durable.paused_queue import PausedQueue
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.journal import ASIDE
@@ -24,7 +24,7 @@ class UnreadSubscriptions:
 
     def __init__(
         self,
-        shelf: Shelf,
+        shelf: PausedQueue,
         queue: UnsettledQueue,
         delivery_progress: DeliveryProgress,
         settlement: Settlement,

@@ -19,7 +19,7 @@ from cluster.connection_point.delivery.shared_groups import shared_numbers
 from cluster.connection_point.migration.connection_sender import CleanSession, Offer
 from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.migration.release import STEP_MS
-from cluster.connection_point.mqtt.mqtt_clients import Arrival, MqttEndpoint
+from cluster.connection_point.mqtt.mqtt_clients import MovedConnection, MqttEndpoint
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.rules.session_rules import REMEMBERED_MS, ComingState, Sequences
@@ -47,7 +47,7 @@ class _StandIn(ClientEndpoint):
         self.has_failed = True
 
 
-class Arrivals:
+class ConnectionArrivals:
     """The taker's side of the moves of MQTT connections.
 
     Args:
@@ -56,7 +56,7 @@ class Arrivals:
     """
 
     def __init__(
-        self, parts: Parts, turns: Turns, waiting: dict[MqttEndpoint, Arrival], new_number: Callable[[], int]
+        self, parts: Parts, turns: Turns, waiting: dict[MqttEndpoint, MovedConnection], new_number: Callable[[], int]
     ) -> None:
         self._parts = parts
         self._table = parts.table
@@ -134,7 +134,7 @@ class Arrivals:
                 stand_in.is_reported = True
                 parts.channel.send(key[0], AboutOffer(key[1], True))
 
-    def _join(self, endpoint: MqttEndpoint, arrival: Arrival) -> bool:
+    def _join(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> bool:
         """Continue or close a connection. Return False if it must wait. Raises Refusal."""
         parts, connection, hello = self._parts, endpoint.connection, arrival.login.hello
         login, durable = endpoint.mqtt.login, parts.resident_sessions.find(hello.client_id)

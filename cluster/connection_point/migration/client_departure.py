@@ -18,13 +18,13 @@ from collections.abc import Callable
 
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.records import Session
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.messages import COORDINATOR_PEER, ClientsMoved, Emptied, Send
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
@@ -50,8 +50,8 @@ class ClientDeparture:
         membership: Membership,
         table: ClientTable,
         out: Output,
-        changes: Changes,
-        validity: Validity,
+        changes: PendingChanges,
+        validity: RetainedService,
         divisions: Divisions,
     ) -> None:
         self._clock = clock

@@ -15,7 +15,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.connection_sender import ConnectionSender, is_live
-from cluster.connection_point.migration.release import STEP_MS, Release
+from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.conditions.divisions import Divisions
 from cluster.connection_point.state.clock import Clock
@@ -48,7 +48,7 @@ class ClientMoves:
         journal: Journal,
         divisions: Divisions,
         departure: ClientDeparture,
-        release: Release,
+        release: ConnectionRelease,
         connection_sender: ConnectionSender,
     ) -> None:
         self._clock = clock

@@ -21,7 +21,7 @@ from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.migration.overlap import Overlap
-from cluster.connection_point.migration.release import STEP_MS, Release
+from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease
 from cluster.connection_point.migration.rule_moves import moved_rules
 from cluster.connection_point.past.replay import NEVER_US
 from cluster.connection_point.records import Connection, Session
@@ -91,7 +91,7 @@ class ConnectionSender:
         counters: Counters,
         channel: PeerChannel,
         departure: ClientDeparture,
-        release: Release,
+        release: ConnectionRelease,
         lifetimes: Lifetimes,
         watermarks: Watermarks,
     ) -> None:

@@ -29,7 +29,7 @@ def is_subscribing(connection: Connection) -> bool:
     return any(isinstance(frame, Subscribe | Unsubscribe) for frame in connection.backlog)
 
 
-class Release:
+class ConnectionRelease:
     """Suspends MQTT connections, and relocates or disconnects them."""
 
     def __init__(

@@ -6,7 +6,7 @@ While it moves, the client has two sessions (`client_departure.py`):
    matching publications and emit nothing.
 2. The client reports its new session to the old connection point (`Moved.successor`), whose rules keep running.
 3. Once all notifications in flight are written to the client, the old rules stop. Their state is sent to the new
-   connection point (HandFolds), and then the client receives Bye.
+   connection point (TransferRules), and then the client receives Bye.
 4. The client sends MoveOver to the new connection point. If the client received that Bye and the state has arrived, the
    rules resume (`rule_resumption.py`). Otherwise they start empty and emit `restarted`.
 
@@ -22,14 +22,14 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.retained.service import Validity
-from cluster.connection_point.rules.rule_resumption import FoldResumption
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription, MovedFold
+from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.rules.rule_resumption import RuleResumption
+from cluster.connection_point.rules.rule_subscription import MovedRule, RuleSubscription
 from cluster.connection_point.rules.session_rules import Retained, Sequences
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
-from cluster.messages import ClientKey, FoldsTaken, HandFolds, slot_of
+from cluster.connection_point.subscribing.changes import PendingChanges
+from cluster.messages import ClientKey, RulesTaken, TransferRules, slot_of
 from cluster.messages.ids import SESSION_MASK
 
 
@@ -40,7 +40,7 @@ class _MovedRules(msgspec.Struct, array_like=True):
     """The receive permission under which the state was computed."""
     marks: Sequences
     """The last sequence that the rules processed from each publisher."""
-    folds: dict[int, MovedFold]
+    folds: dict[int, MovedRule]
     retained: list[Retained]
 
 
@@ -53,7 +53,7 @@ def moved_rules(session: Session) -> bytes:
     return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds, [*rules.retained]))
 
 
-class FoldMoves:
+class RuleMoves:
     """Sends and receives the rule state of moving clients."""
 
     def __init__(
@@ -61,9 +61,9 @@ class FoldMoves:
         membership: Membership,
         table: ClientTable,
         channel: PeerChannel,
-        resumption: FoldResumption,
-        changes: Changes,
-        validity: Validity,
+        resumption: RuleResumption,
+        changes: PendingChanges,
+        validity: RetainedService,
     ) -> None:
         self._membership = membership
         self._table = table
@@ -95,11 +95,11 @@ class FoldMoves:
             if self._is_member(slot):
                 state = moved_rules(session)
                 self._in_flight[session.key] = session, slot
-                message = HandFolds(session.key, rules.successor, session.client_id, session.instance, state)
+                message = TransferRules(session.key, rules.successor, session.client_id, session.instance, state)
                 self._channel.send(slot, message)
         return session.key not in self._in_flight
 
-    def taken(self, reply: FoldsTaken) -> None:
+    def taken(self, reply: RulesTaken) -> None:
         """Let the client be disconnected, now that its rule state has arrived."""
         if reply.former in self._in_flight:
             self._finish(reply.former)
@@ -123,14 +123,14 @@ class FoldMoves:
 
     # At the new connection point -------------------------------------------------------------------------------------
 
-    def receive(self, sender: int, message: HandFolds) -> None:
+    def receive(self, sender: int, message: TransferRules) -> None:
         """Store the rule state for the client's new session, and acknowledge it even if that session is gone."""
         session = self._table.by_client_id.get(message.client_id)
         if session is not None and (session.key, session.instance) == (message.successor, message.instance):
             coming = session.rules.coming
             if coming is not None and coming.state is None:
                 coming.state = message.state
-        self._channel.send(sender, FoldsTaken(message.former))
+        self._channel.send(sender, RulesTaken(message.former))
 
     def move_over(self, session: Session, *, is_whole: bool) -> None:
         """Resume or restart the rules of a client that has moved here.
@@ -142,7 +142,7 @@ class FoldMoves:
         coming, rules.coming = rules.coming, None
         if coming is None:
             return
-        states: dict[int, MovedFold] = {}
+        states: dict[int, MovedRule] = {}
         if is_whole and coming.state is not None:
             moved = _moved_rules(coming.state)
             if moved.receives == rules.receives:
@@ -152,7 +152,7 @@ class FoldMoves:
             restarted = partial(self._give_valid, wanted=folded.awaits_valid)
             self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
 
-    def _give_valid(self, folded: FoldedSubscription[Session], *, wanted: bool) -> None:
+    def _give_valid(self, folded: RuleSubscription[Session], *, wanted: bool) -> None:
         """Feed the retained publications to a restarted rule, if its client requested them."""
         subscriptions, number = folded.session.subscriptions, folded.number
         held = subscriptions.held.get(number)

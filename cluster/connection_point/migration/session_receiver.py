@@ -1,14 +1,14 @@
 """Receives durable sessions from another connection point, the source (`session_sender.py`).
 
-    opening    BringSession has arrived. The subscriptions are persisted and registered with the matchers.
+    opening    PrepareMove has arrived. The subscriptions are persisted and registered with the matchers.
     held       Both are done, and the source is notified. New notifications are queued at positions far above the
                source's, so that they follow the source's backlog.
-    finishing  HandSession has arrived, and its data is being written in one journal batch.
+    finishing  TransferSession has arrived, and its data is being written in one journal batch.
     (home)     The data is on disk, and the session belongs here. The coordinator is notified first, then the source.
                That waits for a connection that moves too, so that neither side leaves while its socket is in flight.
 
 After a crash, the receiver restores the persisted sessions and reports them as held again, and the source repeats its
-unanswered requests. The receiver discards its copy on KeepSession, or when the source leaves the view. A source leaves
+unanswered requests. The receiver discards its copy on CancelMove, or when the source leaves the view. A source leaves
 only when it has no sessions, so by then the session has ended or migrated elsewhere.
 """
 
@@ -20,7 +20,7 @@ from functools import partial
 import msgspec
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.shared_groups import shared_numbers
 from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification
@@ -30,25 +30,25 @@ from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
-from cluster.connection_point.retained.service import Validity
-from cluster.connection_point.rules.rule_resumption import FoldResumption
+from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.rules.rule_resumption import RuleResumption
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
     AboutHandover,
-    BringSession,
+    CancelMove,
     DurableMoved,
-    HandSession,
     HomeFound,
-    KeepSession,
     Peer,
+    PrepareMove,
     Send,
+    TransferSession,
     client_key,
     subscription_id,
 )
@@ -89,13 +89,13 @@ class SessionReceiver:
         channel: PeerChannel,
         client_names: ClientNames,
         resident_sessions: ResidentSessions,
-        sessions: Sessions,
-        changes: Changes,
+        sessions: SessionFactory,
+        changes: PendingChanges,
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
-        validity: Validity,
-        fold_resumption: FoldResumption,
+        validity: RetainedService,
+        fold_resumption: RuleResumption,
         replays: Replays,
     ) -> None:
         self._replays = replays
@@ -131,13 +131,13 @@ class SessionReceiver:
             self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
         self._opening = dict(self._arrivals)
 
-    def received(self, sender: int, content: BringSession | HandSession | KeepSession) -> None:
+    def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove) -> None:
         match content:
-            case BringSession():
+            case PrepareMove():
                 self._bring(sender, content)
-            case HandSession():
+            case TransferSession():
                 self._hand(sender, content)
-            case KeepSession(handover, client_id):
+            case CancelMove(handover, client_id):
                 arrival = self._arrivals.get(client_id)
                 if arrival is not None and arrival.handover == handover and not arrival.finishing:
                     self._discard(client_id, arrival)
@@ -157,7 +157,7 @@ class SessionReceiver:
         self._report_taken(client_id, sender, handover)
         return True
 
-    def _bring(self, sender: int, message: BringSession) -> None:
+    def _bring(self, sender: int, message: PrepareMove) -> None:
         client_id = message.client_id
         if self._is_home(sender, message.handover, client_id):
             return
@@ -188,7 +188,7 @@ class SessionReceiver:
         if arrival.held:
             self._report_held(client_id, arrival)
 
-    def _open(self, sender: int, message: BringSession) -> ArrivingSession:
+    def _open(self, sender: int, message: PrepareMove) -> ArrivingSession:
         client_id = message.client_id
         assert self._membership.view is not None, "a session before a view"
         number = self._sessions.number()
@@ -222,7 +222,7 @@ class SessionReceiver:
         self._opening.pop(client_id, None)
         self._durable_sessions.discard(arrival.session)
 
-    def _hand(self, sender: int, message: HandSession) -> None:
+    def _hand(self, sender: int, message: TransferSession) -> None:
         client_id = message.client_id
         if self._is_home(sender, message.handover, client_id):
             return

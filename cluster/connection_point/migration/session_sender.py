@@ -11,7 +11,7 @@
     (gone)     The receiver has persisted the data, and the coordinator has recorded it as the session's home.
 
 A migration can be cancelled before freezing, and always completes afterwards: if either side restarts, the sender
-starts again from BringSession. A session always has exactly one home, which is the sender until the receiver has
+starts again from PrepareMove. A session always has exactly one home, which is the sender until the receiver has
 persisted all the data. Subscription changes wait for the whole migration.
 
 Sessions move in batches, which are frozen together. The next batch starts when they are gone.
@@ -31,7 +31,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.durable.recent_publishers import MarksByDigest
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
-from cluster.connection_point.migration.release import STEP_MS, Release, is_subscribing
+from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.rule_resumption import moved_folds
@@ -39,7 +39,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import AboutHandover, BringSession, HandSession, KeepSession
+from cluster.messages import AboutHandover, CancelMove, PrepareMove, TransferSession
 from cluster.messages.ids import first_number
 from cluster.wire.frames import Bye
 from cluster.wire.sequences import Watermarks
@@ -63,7 +63,7 @@ class DepartingSession:
     refused: set[int] = field(default_factory=set)
     """The connection points, by slot, that have refused the session because they are departing too."""
     retry_ms: int | None = 0
-    """When to offer the session to its receiver (BringSession message); None while the reply is awaited."""
+    """When to offer the session to its receiver (PrepareMove message); None while the reply is awaited."""
     held: bool = False
     chosen_ms: int | None = None
     """When the session was chosen for one receiver. It stays if that fails. None in a departure."""
@@ -83,7 +83,7 @@ class SessionSender:
         incarnation: int,
         resident_sessions: ResidentSessions,
         connections: Connections,
-        release: Release,
+        release: ConnectionRelease,
         counters: Counters,
         end: Callable[[Session], None],
     ) -> None:
@@ -199,7 +199,7 @@ class SessionSender:
 
     def _cancel(self, hand: DepartingSession) -> None:
         if hand.receiver is not None:
-            self._channel.send(hand.receiver, KeepSession(hand.handover, hand.session.client_id))
+            self._channel.send(hand.receiver, CancelMove(hand.handover, hand.session.client_id))
 
     def _add(self, session: Session) -> DepartingSession:
         self._next += 1
@@ -225,7 +225,7 @@ class SessionSender:
         hand.held, hand.retry_ms = False, None
         login = hand.session.guest
         guest = None if login is None else (login.role, login.source, login.terms)
-        message = BringSession(
+        message = PrepareMove(
             hand.handover, durable.client_id, self.frozen, durable.after(), subscriptions, dict(durable.context), guest
         )
         self._channel.send(hand.receiver, message)
@@ -257,7 +257,7 @@ class SessionSender:
             moved_folds(hand.session),
             moved_positions(hand.session),
         )
-        message = HandSession(
+        message = TransferSession(
             hand.handover,
             durable.client_id,
             state,
@@ -290,7 +290,7 @@ class SessionSender:
         if hand is None or hand.handover != answer.handover:
             has_only_copy = hand is not None and self._freezes and sender == hand.receiver
             if answer.word in ("held", "refused") and not has_only_copy:
-                self._channel.send(sender, KeepSession(answer.handover, answer.client_id))
+                self._channel.send(sender, CancelMove(answer.handover, answer.client_id))
             return
         if sender != hand.receiver:
             return

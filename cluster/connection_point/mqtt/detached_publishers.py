@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 
-from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.publication_intake import NO_CONNECTION, PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
@@ -35,7 +35,7 @@ class DetachedPublishers:
         clock: Clock,
         membership: Membership,
         table: ClientTable,
-        sessions: Sessions,
+        sessions: SessionFactory,
         intake: PublicationIntake,
         finished: FinishedPublishers,
     ) -> None:

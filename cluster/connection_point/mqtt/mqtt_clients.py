@@ -53,7 +53,7 @@ from cluster.users.gate import Gate
 from cluster.wire.frames import Acknowledged, Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
 
 
-class Arrival(NamedTuple):
+class MovedConnection(NamedTuple):
     """What a connection needs, beside its protocol state, to continue at the connection point in `slot`."""
 
     slot: int
@@ -106,7 +106,7 @@ class MqttClients:
         self._topics = KnownTopics()
         self.payloads = payloads
         self.codec = StateCodec(self._settings, self._topics, payloads)
-        self.arrivals: dict[MqttEndpoint, Arrival] = {}
+        self.arrivals: dict[MqttEndpoint, MovedConnection] = {}
         """The connections that have moved here, until they have their sessions (`migration/arrivals.py`)."""
         self.clients: dict[int, MqttEndpoint] = {}
         """Endpoints by connection number."""
@@ -129,7 +129,7 @@ class MqttClients:
         protocol.restart_timeouts(self.next_tick)
         self.arrive(event, protocol, arrival).connection.is_passable = arrival.slot == self.forwarded.membership.slot
 
-    def arrive(self, event: ClientConnected, protocol: MqttConnection, arrival: Arrival) -> MqttEndpoint:
+    def arrive(self, event: ClientConnected, protocol: MqttConnection, arrival: MovedConnection) -> MqttEndpoint:
         """Give a connection a new endpoint and record, with which it waits for its session."""
         endpoint = MqttEndpoint(self, event, protocol)
         self.clients[event.connection] = self.connections.sockets[event.connection] = endpoint
@@ -249,7 +249,7 @@ class MqttEndpoint(SocketEndpoint):
         """End this endpoint, and let the connection continue at a connection point, which may be this one."""
         owner, former, protocol = self._owner, self.connection, self._protocol
         self._write()  # a quiet connection has no frames that matter
-        arrival = Arrival(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
+        arrival = MovedConnection(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
         owner.clients.pop(self._number, None)
         if self._home is None:
             order = PassClient(self._number, slot, owner.codec.encode((protocol, arrival), protocol.payloads))

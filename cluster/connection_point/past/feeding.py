@@ -16,7 +16,7 @@ from cluster.connection_point.past.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules import rule_past
 from cluster.connection_point.rules.conditions.audience import addressed, without_internal
-from cluster.connection_point.rules.runner import NOTHING, Folds
+from cluster.connection_point.rules.runner import NOTHING, RuleRunner
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
@@ -35,7 +35,7 @@ Decoding a large frame would keep a local client busy on a core that live messag
 class Feeding:
     """Moves notifications from a subscription's buffers into its session."""
 
-    def __init__(self, config: Config, table: ClientTable, out: Output, counters: Counters, folds: Folds) -> None:
+    def __init__(self, config: Config, table: ClientTable, out: Output, counters: Counters, folds: RuleRunner) -> None:
         self._config = config
         self._flow = config.flow
         self._table = table

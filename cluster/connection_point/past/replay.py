@@ -15,7 +15,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.connection_point.journal import Journal, SaveFold, Write
+from cluster.connection_point.journal import Journal, SaveRule, Write
 from cluster.language.replay_clauses import Past
 from cluster.messages import Offsets
 from cluster.wire.frames import Done
@@ -184,7 +184,7 @@ class Replay:
         journal, self.journal = self.journal, None
         if journal is not None and self.is_accepted:
             journal.gone(self)
-            journal.write(SaveFold(self.session, self.number, [RECORD_KEY], []))
+            journal.write(SaveRule(self.session, self.number, [RECORD_KEY], []))
 
     def position(self) -> SavedPosition:
         marks = [(*key, sequence) for key, sequence in self.marks.items()]
@@ -210,7 +210,7 @@ class Replay:
             removed, saved = [RECORD_KEY], self.position()
         record = RECORD_KEY, self._parts, msgspec.msgpack.encode(saved)
         self._parts += 1
-        return [SaveFold(self.session, self.number, removed, [record])], None
+        return [SaveRule(self.session, self.number, removed, [record])], None
 
     def on_disk(self, receipt: None) -> None:
         """Do nothing, because the session's queue holds the notifications back until they are on disk."""

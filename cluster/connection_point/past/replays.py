@@ -34,7 +34,7 @@ from cluster.connection_point.past.replay import (
 )
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules import rule_past
-from cluster.connection_point.rules.runner import NOTHING, Folds
+from cluster.connection_point.rules.runner import NOTHING, RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -90,7 +90,7 @@ class Replays:
         out: Output,
         counters: Counters,
         journal: Journal,
-        folds: Folds,
+        folds: RuleRunner,
     ) -> None:
         self._has_output = config.output.path is not None
         remote_ms = min(1000 * config.output.commit_age_s, REMOTE_CHECKPOINT_MS) if config.output.is_remote else 0

@@ -25,7 +25,7 @@ from collections.abc import Callable
 
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.records import Session
-from cluster.connection_point.retained.store import ValidPublications
+from cluster.connection_point.retained.store import RetainedStore
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
@@ -53,7 +53,7 @@ class FinishedPublishers:
     """The publisher instances that have ended at this connection point, and are not yet announced."""
 
     def __init__(
-        self, clock: Clock, membership: Membership, out: Output, outcomes: OutcomeCounters, retained: ValidPublications
+        self, clock: Clock, membership: Membership, out: Output, outcomes: OutcomeCounters, retained: RetainedStore
     ) -> None:
         self._clock = clock
         self._membership = membership

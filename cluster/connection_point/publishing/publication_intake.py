@@ -38,7 +38,7 @@ from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.replacing import Permits
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -90,7 +90,7 @@ class PublicationIntake:
         counters: Counters,
         recent: Recent,
         journal: Journal,
-        validity: Validity,
+        validity: RetainedService,
         forwarder: Forwarder,
         payloads: PayloadReader,
     ) -> None:

@@ -6,18 +6,18 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import islice
 
-from cluster.connection_point.retained.peers import ValidPeers
+from cluster.connection_point.retained.peers import RetainedPeers
 from cluster.connection_point.retained.replacing import Replacing
 from cluster.connection_point.retained.searches import PIECE, PIECE_BYTES
 from cluster.connection_point.retained.store import (
-    Kept,
     Key,
-    ValidPublications,
+    RetainedEntry,
+    RetainedStore,
     outward,
 )
 from cluster.messages import (
-    TakenValid,
-    TakeValid,
+    TakenRetained,
+    TakeRetained,
 )
 
 RETRY_MS = 1_000
@@ -34,12 +34,12 @@ class _Progress:
     after: Key | None = None
     """The id of the last retained publication that the receiver has acknowledged."""
     query: int = 0
-    chunk: list[tuple[Key, Kept]] = field(default_factory=list)
+    chunk: list[tuple[Key, RetainedEntry]] = field(default_factory=list)
     retry_ms: int | None = None
 
 
-class ValidHandover:
-    """The sending side of a handover. `Validity` is the receiving side.
+class RetainedHandover:
+    """The sending side of a handover. `RetainedService` is the receiving side.
 
     Args:
         is_written: Returns whether all changes of the store are on disk.
@@ -47,8 +47,8 @@ class ValidHandover:
 
     def __init__(
         self,
-        peers: ValidPeers,
-        store: ValidPublications,
+        peers: RetainedPeers,
+        store: RetainedStore,
         replacing: Replacing,
         counters: dict[str, int],
         is_written: Callable[[], bool],
@@ -115,9 +115,9 @@ class ValidHandover:
         handover.query = self._peers.new_number()
         publications = [outward(key, kept, self.now_ms) for key, kept in handover.chunk]
         self._replacing.has_handed_over = True
-        self._peers.send_all([handover.receiver], TakeValid(handover.query, publications))
+        self._peers.send_all([handover.receiver], TakeRetained(handover.query, publications))
 
-    def taken(self, sender: int, answer: TakenValid) -> None:
+    def taken(self, sender: int, answer: TakenRetained) -> None:
         handover = self.progress
         if handover is None or handover.query != answer.query:
             return

@@ -22,7 +22,7 @@ from functools import partial
 from operator import itemgetter
 
 from cluster.connection_point.retained.initial import WAIT_MS, Origin
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 
 
 @dataclass(slots=True)
@@ -75,11 +75,11 @@ class InFlight:
         for _, action in due:
             action()
 
-    def includes(self, publication: ValidPublication) -> bool:
+    def includes(self, publication: RetainedPublication) -> bool:
         flight = self._by_origin.get((publication.publisher, publication.instance))
         return flight is not None and bool(publication.key) and flight.delivered < publication.sequence <= flight.last
 
-    def when_delivered(self, publications: Sequence[ValidPublication], action: Callable[[], None]) -> None:
+    def when_delivered(self, publications: Sequence[RetainedPublication], action: Callable[[], None]) -> None:
         """Call the action once none of the publications is in flight, or never if `clear` is called first."""
         pending = list(filter(self.includes, publications))
         if pending:

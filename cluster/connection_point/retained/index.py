@@ -94,7 +94,7 @@ class AttributeIndex:
                 self.postings.add(hash(value), key)
 
 
-class ValidIndex:
+class RetainedIndex:
     """The inverted index of one connection point's retained publications."""
 
     def __init__(self) -> None:
@@ -223,7 +223,7 @@ class ValidIndex:
 
     def check(self, publications: Mapping[Key, Mapping[str, object]]) -> None:
         """Assert that the index holds exactly these publications. This is slow and meant for tests."""
-        fresh = ValidIndex()
+        fresh = RetainedIndex()
         fresh._attributes = {name: AttributeIndex(name) for name in self._attributes}
         for key, attributes in publications.items():
             fresh.add(key, attributes)

@@ -31,7 +31,7 @@ from cluster.config import ClientLimits
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.retained.store import Key
 from cluster.language import decode_normal, normal_matches
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.wire import columns
 from cluster.wire.frames import NotifyValid
 from cluster.wire.split import is_split, publications_of, reading_count
@@ -52,7 +52,7 @@ class PartialAnswer:
 
     after: Key | None
     """The key after which the next page starts."""
-    buffer: deque[ValidPublication] = field(default_factory=deque)
+    buffer: deque[RetainedPublication] = field(default_factory=deque)
     ended: bool = False
     query: int | None = None
     """The id of the pending request, if any."""
@@ -118,7 +118,7 @@ class Initial:
         """Return the ids of the pending requests for pages of retained publications."""
         return [part.query for part in self.parts.values() if part.query is not None]
 
-    def found(self, slot: int, publications: list[ValidPublication], upto: Key | None, *, ended: bool) -> None:
+    def found(self, slot: int, publications: list[RetainedPublication], upto: Key | None, *, ended: bool) -> None:
         """Buffer a page of retained publications from a connection point."""
         part = self.parts[slot]
         part.query = None
@@ -146,10 +146,10 @@ class Initial:
         self,
         most: int,
         most_bytes: int,
-        wanted: Callable[[ValidPublication], bool] | None = None,
+        wanted: Callable[[RetainedPublication], bool] | None = None,
         takes_original: Callable[[bytes], bool] | None = None,
         string_bytes: int = ClientLimits().string_bytes,
-    ) -> tuple[list[ValidPublication], list[ValidPublication]]:
+    ) -> tuple[list[RetainedPublication], list[RetainedPublication]]:
         """Return the next retained publications to deliver, and those skipped because they also arrive live.
 
         Args:
@@ -157,8 +157,8 @@ class Initial:
             takes_original: Whether a split message is delivered whole. Otherwise its matching readings are delivered.
             string_bytes: The limit for an attribute of such a reading.
         """
-        chosen: list[ValidPublication] = []
-        passed: list[ValidPublication] = []
+        chosen: list[RetainedPublication] = []
+        passed: list[RetainedPublication] = []
         parts = self.parts.values()
         while len(chosen) < most and most_bytes > 0:
             heads = [part.buffer[0] for part in parts if part.buffer]
@@ -276,7 +276,7 @@ class Initial:
         return bool(self._given)
 
 
-def _key(publication: ValidPublication) -> Key:
+def _key(publication: RetainedPublication) -> Key:
     return publication.publisher, publication.instance, publication.sequence
 
 
@@ -298,7 +298,7 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
     return chunk if all(kept) else chunk.with_hits(np.array(kept))
 
 
-def frame_of(number: int, publications: list[ValidPublication], *, last: bool) -> NotifyValid:
+def frame_of(number: int, publications: list[RetainedPublication], *, last: bool) -> NotifyValid:
     """Build the frame that delivers retained publications to the subscription with this number."""
     runs: dict[tuple[str, int, int], int] = {}
     run = sequence = lengths = b""  # a frame has a few hundred publications at most, and usually one

@@ -14,18 +14,18 @@ from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
 from cluster.connection_point.durable import DurableSession
-from cluster.connection_point.journal import Journal, Took
+from cluster.connection_point.journal import Journal, SaveWatermark
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.searches import PIECE
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.conditions.audience import addressed_valid
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import Log, ValidPublication
+from cluster.messages import Log, RetainedPublication
 from cluster.wire.sequences import Watermarks
 
 SERVED_AT_ONCE = 32
@@ -47,8 +47,8 @@ class InitialDelivery:
         counters: Counters,
         watermarks: Watermarks,
         journal: Journal,
-        validity: Validity,
-        folds: Folds,
+        validity: RetainedService,
+        folds: RuleRunner,
     ) -> None:
         self._limits = config.client_limits
         self._membership = membership
@@ -147,7 +147,7 @@ class InitialDelivery:
                 break
             for key in self._note_settled((*given, *passed)):
                 # Save the watermark, so that duplicates are detected after a restart.
-                self._journal.write(Took(*key, self._watermarks.upto(key)))
+                self._journal.write(SaveWatermark(*key, self._watermarks.upto(key)))
             durable.received_from(one.publisher for one in (*given, *passed) if not one.is_final)
             for one in (*given, *passed):
                 if one.settled and not one.is_final:
@@ -164,7 +164,7 @@ class InitialDelivery:
 
     def _take(
         self, session: Session, initial: Initial, most: int
-    ) -> tuple[list[ValidPublication], list[ValidPublication]]:
+    ) -> tuple[list[RetainedPublication], list[RetainedPublication]]:
         def takes_original(message: bytes) -> bool:
             is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.folds
             return is_plain and session.permission.admits(message)
@@ -174,7 +174,7 @@ class InitialDelivery:
             most, limits.frame_bytes // 2, _wanted(session, initial), takes_original, limits.string_bytes
         )
 
-    def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
+    def _note_settled(self, publications: tuple[RetainedPublication, ...]) -> dict[tuple[str, int], None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
 
         Retransmissions of these publications are then dropped.
@@ -230,7 +230,7 @@ def _being_served(session: Session) -> Iterator[Initial]:
         yield from unvisited
 
 
-def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
+def _wanted(session: Session, initial: Initial) -> Callable[[RetainedPublication], bool] | None:
     """Return a predicate that rechecks search results against the client's `$name` values; None if not needed."""
     filters = session.context_filters
     return (

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.messages import (
-    AboutValid,
+    AboutRetained,
 )
 from cluster.messages.ids import first_number
 
-SendTo = Callable[[int, AboutValid], None]
+SendTo = Callable[[int, AboutRetained], None]
 
 
-class ValidPeers:
+class RetainedPeers:
     """Numbers the requests about retained publications, and sends them unless a recovery is in progress."""
 
     def __init__(self, slot: int, incarnation: int, send: SendTo) -> None:
@@ -32,6 +32,6 @@ class ValidPeers:
         self.last_number += 1
         return self.last_number
 
-    def send_all(self, slots: list[int], content: AboutValid) -> None:
+    def send_all(self, slots: list[int], content: AboutRetained) -> None:
         for slot in () if self.is_silent else slots:
             self._send(slot, content)

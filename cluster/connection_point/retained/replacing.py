@@ -8,7 +8,7 @@ A *claim* takes a batch of publications through three states. Withdrawing a key 
 
     undecided   FindKeys asks every peer for its publication under each key and the highest version it knows.
                 Searches block at an undecided publication.
-    decided     The publication has a higher version than any reported, and is on disk. ReplaceValid makes every peer
+    decided     The publication has a higher version than any reported, and is on disk. ReplaceRetained makes every peer
                 delete lower versions. Peers reply once the deletion is on disk.
     complete    All peers have replied, and the publication can be acknowledged.
 
@@ -32,7 +32,7 @@ Why exactly one publication wins, and the right one:
 * A departing connection point hands over its publications once its own claims are complete. The receiver claims them
   with their existing versions, and keeps only those that the source still has, so a replaced one cannot reappear.
 * A claim can reach the receiver before the handover does, and the source after the receiver's check. A source that
-  deletes a publication therefore has the claim repeat its ReplaceValid, which then finds the receiver's copy.
+  deletes a publication therefore has the claim repeat its ReplaceRetained, which then finds the receiver's copy.
 
 Subscribers may still receive live publications from different publishers in different orders.
 """
@@ -45,8 +45,8 @@ from functools import partial
 
 import msgspec
 
-from cluster.connection_point.retained.store import Key, ValidPublications
-from cluster.messages import AboutValid, FindKeys, FoundKeys, KeyHolder, ReplacedValid, ReplaceValid
+from cluster.connection_point.retained.store import Key, RetainedStore
+from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
 """The number of low bits in a retained publication's version that identify the connection point.
@@ -69,7 +69,7 @@ Fits = Callable[[Key, list[KeyHolder]], bool]
 
 
 @dataclass(slots=True)
-class Claim:
+class KeyClaim:
     """An attempt to replace the retained publications under a set of keys, at all connection points."""
 
     number: int
@@ -120,10 +120,10 @@ class Replacing:
     def __init__(
         self,
         slot: int,
-        store: ValidPublications,
+        store: RetainedStore,
         number: Callable[[], int],
-        send: Callable[[list[int], AboutValid], None],
-        send_written: Callable[[int, AboutValid], None],
+        send: Callable[[list[int], AboutRetained], None],
+        send_written: Callable[[int, AboutRetained], None],
         when_written: Callable[[Callable[[], None]], None],
     ) -> None:
         self._slot = slot
@@ -134,8 +134,8 @@ class Replacing:
         self._when_written = when_written
         self._others: tuple[int, ...] = ()
         self._count = 0  # the counter of the highest version seen
-        self._claims: dict[int, Claim] = {}  # incomplete claims, in ascending order of number
-        self._queries: dict[int, Claim] = {}
+        self._claims: dict[int, KeyClaim] = {}  # incomplete claims, in ascending order of number
+        self._queries: dict[int, KeyClaim] = {}
         self._restricted: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
         # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
         self._pending: dict[tuple[str, str, int], set[int]] = {}
@@ -183,7 +183,7 @@ class Replacing:
             done: Called when the claim is complete, even after a recovery.
         """
         number = self.last = self._number()
-        claim = Claim(number, keys, source, permits, deny, done, fits)
+        claim = KeyClaim(number, keys, source, permits, deny, done, fits)
         self._add(claim)
         self.withdrawals += done is not None
         for key in keys if permits is not None else ():
@@ -197,7 +197,7 @@ class Replacing:
         for first in range(0, len(holders), CLAIMED_AT_ONCE):
             some = holders[first : first + CLAIMED_AT_ONCE]
             number = self._number()
-            claim = Claim(number, {key: place for key, place, _ in some})
+            claim = KeyClaim(number, {key: place for key, place, _ in some})
             self._add(claim)
             claim.decided = {key: version for key, _, version in some}
             self._hear(max(claim.decided.values()))
@@ -235,12 +235,12 @@ class Replacing:
             if now_ms - claim.asked_ms >= POLL_MS or not self._is_blocked(claim):
                 self._find(claim)
 
-    def _add(self, claim: Claim) -> None:
+    def _add(self, claim: KeyClaim) -> None:
         self._claims[claim.number] = claim
         for origin in _origins(claim):
             self._pending.setdefault(origin, set()).add(claim.number)
 
-    def _find(self, claim: Claim) -> None:
+    def _find(self, claim: KeyClaim) -> None:
         """Start or restart a replacement's first phase, which asks all peers for their versions of its keys."""
         claim.found = {}
         claim.is_late = claim.is_paused = False
@@ -248,13 +248,13 @@ class Replacing:
         if not self._question(claim):
             self._decide(claim)
 
-    def _replace(self, claim: Claim) -> None:
+    def _replace(self, claim: KeyClaim) -> None:
         """Start a replacement's second phase, in which peers delete older versions. The new ones must be on disk."""
         claim.must_repeat = False
         if not self._question(claim):
             self._complete(claim)
 
-    def _question(self, claim: Claim) -> bool:
+    def _question(self, claim: KeyClaim) -> bool:
         """Send a replacement's current request to all peers under a new id; return False if there are no peers."""
         self._queries.pop(claim.query, None)
         claim.query = self._number()
@@ -264,17 +264,17 @@ class Replacing:
             self._ask(claim)
         return bool(claim.waiting)
 
-    def _ask(self, claim: Claim) -> None:
+    def _ask(self, claim: KeyClaim) -> None:
         claim.asked_ms = self.now_ms
         if claim.decided:
             claims = [(key, version, *claim.keys[key]) for key, version in claim.decided.items()]
-            self._send(sorted(claim.waiting), ReplaceValid(claim.query, claims))
+            self._send(sorted(claim.waiting), ReplaceRetained(claim.query, claims))
         else:
             places = list(claim.keys.values()) if claim.source is None else []
             question = FindKeys(claim.query, list(claim.keys), claim.permits is not None, places)
             self._send(sorted(claim.waiting), question)
 
-    def _decide(self, claim: Claim) -> None:
+    def _decide(self, claim: KeyClaim) -> None:
         """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
         if self._is_blocked(claim):
             claim.is_paused, claim.asked_ms = True, self.now_ms
@@ -307,16 +307,16 @@ class Replacing:
         else:
             self._complete(claim)
 
-    def _is_blocked(self, claim: Claim) -> bool:
+    def _is_blocked(self, claim: KeyClaim) -> bool:
         return not all(self._is_superseded(claim, key) for key in claim.contested)
 
-    def _is_superseded(self, claim: Claim, key: str) -> bool:
+    def _is_superseded(self, claim: KeyClaim, key: str) -> bool:
         """Return whether the same publisher is known to have retained a newer publication under this key."""
         place = claim.keys[key]
         found = claim.found.get(key, ())
         return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
 
-    def _version(self, claim: Claim, key: str, place: Key) -> int:
+    def _version(self, claim: KeyClaim, key: str, place: Key) -> int:
         """Return the version to assign to a publication, or 0 if the publication must be dropped."""
         held = claim.found.get(key, [])
         own = self._store.holder(key)
@@ -342,19 +342,19 @@ class Replacing:
         self._count += 1
         return self._count << SLOT_BITS | self._slot
 
-    def _write(self, claim: Claim) -> None:
+    def _write(self, claim: KeyClaim) -> None:
         """Ask the peers to delete older versions, once the replacement's new versions are on disk."""
         self._queries.pop(claim.query, None)
         claim.query, claim.waiting = 0, set()
         claim.writing += 1
         self._when_written(partial(self._written, claim))
 
-    def _written(self, claim: Claim) -> None:
+    def _written(self, claim: KeyClaim) -> None:
         claim.writing -= 1
         if not claim.writing:
             self._replace(claim)
 
-    def _complete(self, claim: Claim) -> None:
+    def _complete(self, claim: KeyClaim) -> None:
         self._queries.pop(claim.query, None)
         del self._claims[claim.number]
         for key, version in claim.decided.items():  # an older publication may have been handed over meanwhile
@@ -373,7 +373,7 @@ class Replacing:
             for action in self._waiting.pop(number):
                 action()
 
-    def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceValid | ReplacedValid) -> None:
+    def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceRetained | ReplacedRetained) -> None:
         """Handle a request or reply from another connection point."""
         match content:
             case FindKeys(query, keys, payloads, places):
@@ -395,7 +395,7 @@ class Replacing:
                         claim.found.setdefault(key, []).append((sender, holder))
                     if not claim.waiting:
                         self._decide(claim)
-            case ReplaceValid(query, claims):
+            case ReplaceRetained(query, claims):
                 higher, count = [], len(self._store)
                 for key, version, publisher, instance, sequence in claims:
                     self._hear(version)
@@ -411,8 +411,8 @@ class Replacing:
                 may_have_copy = self.has_handed_over and len(self._store) < count
                 # If the reply preceded the disk write, a crash could restore a publication whose replacement has been
                 # acknowledged.
-                self._send_written(sender, ReplacedValid(query, higher, may_have_copy))
-            case ReplacedValid(query, higher, may_have_copy):
+                self._send_written(sender, ReplacedRetained(query, higher, may_have_copy))
+            case ReplacedRetained(query, higher, may_have_copy):
                 claim = self._answered(query, sender)
                 if claim is not None:
                     claim.must_repeat |= may_have_copy
@@ -442,7 +442,7 @@ class Replacing:
     def _hear(self, version: int) -> None:
         self._count = max(self._count, version >> SLOT_BITS)
 
-    def _answered(self, query: int, sender: int) -> Claim | None:
+    def _answered(self, query: int, sender: int) -> KeyClaim | None:
         """Record a peer's reply, and return the replacement that it belongs to; None if it is stale or a duplicate."""
         claim = self._queries.get(query)
         if claim is None or sender not in claim.waiting:
@@ -465,7 +465,7 @@ class Replacing:
         holder = self._store.holder(key)
         return holder if holder is not None and holder.version > version else None
 
-    def _beaten(self, claim: Claim, key: str, holder: KeyHolder) -> None:
+    def _beaten(self, claim: KeyClaim, key: str, holder: KeyHolder) -> None:
         """Handle a peer's reply that it holds a newer version for the key.
 
         Normally the local publication is deleted. If the same publisher sent the local one later, it gets a higher
@@ -480,14 +480,14 @@ class Replacing:
         else:
             self._store.remove(place)
 
-    def _raise(self, claim: Claim, key: str) -> None:
+    def _raise(self, claim: KeyClaim, key: str) -> None:
         """Give the key's publication a version above all known ones, and ask the peers again to delete older ones."""
         claim.decided[key] = self._next_version()
         self._store.decide(claim.keys[key], claim.decided[key])
         self._write(claim)
 
 
-def _origins(claim: Claim) -> list[tuple[str, str, int]]:
+def _origins(claim: KeyClaim) -> list[tuple[str, str, int]]:
     """Return (key, publisher, instance) for each newly published message in a claim.
 
     The list is empty if a departing peer handed the publications over.

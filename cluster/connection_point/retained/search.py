@@ -6,10 +6,10 @@ from bisect import bisect_right
 from collections.abc import Iterable, Set
 
 from cluster.connection_point.retained.index import Key, intersection
-from cluster.connection_point.retained.store import ValidPublications, attributes_of, outward
+from cluster.connection_point.retained.store import RetainedStore, attributes_of, outward
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.wire.split import READINGS, readings_in
 
 SORTED_MAX = 2_000
@@ -21,7 +21,7 @@ IDS_PER_LOOK = 16
 """Selecting this many candidates costs about as much as evaluating a small filter once."""
 
 
-class ValidSearch:
+class RetainedSearch:
     """An incremental search that produces one page of the retained publications that match a filter.
 
     The search may miss publications that are added after its first step. The subscription receives those live.
@@ -40,8 +40,8 @@ class ValidSearch:
         self._sorted: list[Key] | None = None  # the candidates, if they are few
         self._sets: list[Set[Key]] | None = None  # the sets that all contain each candidate
         self.wait_after: Key | None = None
-        """See `FindValid.wait_after`."""
-        self.found: list[ValidPublication] = []
+        """See `FindRetained.wait_after`."""
+        self.found: list[RetainedPublication] = []
         self.ended = False
         self.waits = False
         """Whether the search is waiting for a publication to be assigned its version.
@@ -55,12 +55,12 @@ class ValidSearch:
         return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
 
     @property
-    def awaited(self) -> list[ValidPublication]:
+    def awaited(self) -> list[RetainedPublication]:
         """The results that must not be in flight when the page is sent."""
         after = self.wait_after
         return [one for one in self.found if after is not None and (one.publisher, one.instance, one.sequence) > after]
 
-    def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
+    def step(self, store: RetainedStore, now_ms: int, looks: int) -> int:
         """Test up to `looks` more candidates against the filter, and return the cost.
 
         One unit of cost is one evaluation of a small filter.
@@ -91,7 +91,7 @@ class ValidSearch:
             self.ended = True
         return max(count, 1) * self.cost + selecting
 
-    def _select(self, store: ValidPublications, now_ms: int) -> int:
+    def _select(self, store: RetainedStore, now_ms: int) -> int:
         """Look up the candidates in the index, and return the work done."""
         self._sets = store.index.candidates(self._form, now_ms)
         if self._sets is None:
@@ -100,7 +100,7 @@ class ValidSearch:
             self._sorted = sorted(intersection(self._sets))
         return len(self._sets[0]) // IDS_PER_LOOK
 
-    def _candidates(self, store: ValidPublications) -> Iterable[Key]:
+    def _candidates(self, store: RetainedStore) -> Iterable[Key]:
         if self._sorted is not None:
             return self._sorted if self.after is None else self._sorted[bisect_right(self._sorted, self.after) :]
         keys = store.keys_after(self.after)

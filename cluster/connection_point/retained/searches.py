@@ -11,21 +11,21 @@ import msgspec
 
 from cluster.connection_point.retained.in_flight import InFlight
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.retained.peers import ValidPeers
+from cluster.connection_point.retained.peers import RetainedPeers
 from cluster.connection_point.retained.replacing import Replacing
-from cluster.connection_point.retained.search import ValidSearch
+from cluster.connection_point.retained.search import RetainedSearch
 from cluster.connection_point.retained.store import (
     Key,
-    ValidPublications,
+    RetainedStore,
 )
 from cluster.errors import CodecError
 from cluster.language import decode_normal
 from cluster.messages import (
-    FindValid,
-    FoundValid,
-    ValidPublication,
+    FindRetained,
+    FoundRetained,
+    RetainedPublication,
 )
-from cluster.messages.retained import ValidSearches
+from cluster.messages.retained import RetainedSearches
 
 LOOKS = 200
 """How many retained publications one search step may scan with a small filter, at about 5 us each."""
@@ -47,7 +47,7 @@ Asker = tuple[int, int]
 class Searches:
     """Requests pages for this connection point's subscriptions, and produces the pages that its peers request."""
 
-    def __init__(self, peers: ValidPeers, store: ValidPublications, replacing: Replacing, in_flight: InFlight) -> None:
+    def __init__(self, peers: RetainedPeers, store: RetainedStore, replacing: Replacing, in_flight: InFlight) -> None:
         self._peers = peers
         self._store = store
         self._replacing = replacing
@@ -55,12 +55,14 @@ class Searches:
         self.now_ms = 0
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}
-        self._pieces: dict[tuple[int, int], ValidSearch] = {}  # running searches, by (requester's slot, request id)
-        self._held_up: dict[tuple[int, int], ValidSearch] = {}  # searches blocked at an undecided publication
-        self._unsent: dict[int, list[FindValid | FoundValid]] = {}  # by peer's slot; `step` sends them as one message
+        self._pieces: dict[tuple[int, int], RetainedSearch] = {}  # running searches, by (requester's slot, request id)
+        self._held_up: dict[tuple[int, int], RetainedSearch] = {}  # searches blocked at an undecided publication
+        self._unsent: dict[
+            int, list[FindRetained | FoundRetained]
+        ] = {}  # by peer's slot; `step` sends them as one message
         self._direct_looks = LOOKS  # what `ask_more` may still scan in this round
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
-        self._floors: dict[int, int] = {}  # by slot, the highest `FoundValid.floor` received
+        self._floors: dict[int, int] = {}  # by slot, the highest `FoundRetained.floor` received
         self.found: set[Asker] = set()
         """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
 
@@ -81,13 +83,13 @@ class Searches:
             initial.ask(self._peers.slots, self._floors)
             self.found.add(asker)
 
-    def received(self, sender: int, content: FindValid | FoundValid | ValidSearches) -> None:
+    def received(self, sender: int, content: FindRetained | FoundRetained | RetainedSearches) -> None:
         match content:
-            case FindValid(query, after, normal_form, wait_after):
+            case FindRetained(query, after, normal_form, wait_after):
                 self._pieces[sender, query] = _search(sender, normal_form, after, wait_after)
-            case FoundValid():
+            case FoundRetained():
                 self._found(content)
-            case ValidSearches(messages):
+            case RetainedSearches(messages):
                 for message in messages:
                     self.received(sender, message)
 
@@ -116,7 +118,7 @@ class Searches:
             part.query = self._peers.new_number()
             self._queries[part.query] = ((session, initial.number), initial, slot)
             if search is None:
-                request = FindValid(part.query, part.after, initial.normal_form, wait_after)
+                request = FindRetained(part.query, part.after, initial.normal_form, wait_after)
                 self._unsent.setdefault(slot, []).append(request)
             else:
                 self._pieces[slot, part.query] = search
@@ -129,7 +131,7 @@ class Searches:
         for query in initial.queries():
             self._queries.pop(query, None)
 
-    def _found(self, answer: FoundValid) -> None:
+    def _found(self, answer: FoundRetained) -> None:
         asked = self._queries.pop(answer.query, None)
         if asked is not None:
             asker, initial, slot = asked
@@ -138,7 +140,7 @@ class Searches:
             self.found.add(asker)
 
     def _take_page(
-        self, initial: Initial, slot: int, found: list[ValidPublication], upto: Key | None, ended: bool, floor: int
+        self, initial: Initial, slot: int, found: list[RetainedPublication], upto: Key | None, ended: bool, floor: int
     ) -> None:
         initial.found(slot, found, upto, ended=ended)
         if floor > self._floors.get(slot, 0):
@@ -166,13 +168,13 @@ class Searches:
                 (self._held_up if piece.waits else self._pieces)[key] = piece  # requeue at the back
                 continue
             sender, query = key
-            answer = FoundValid(query, piece.found, piece.after, piece.ended, self._replacing.floor)
+            answer = FoundRetained(query, piece.found, piece.after, piece.ended, self._replacing.floor)
             self._in_flight.when_delivered(piece.awaited, partial(self._answer, sender, answer, self.now_ms))
         while self._unsent:
             slot, messages = self._unsent.popitem()
-            self._peers.send_all([slot], messages[0] if len(messages) == 1 else ValidSearches(messages))
+            self._peers.send_all([slot], messages[0] if len(messages) == 1 else RetainedSearches(messages))
 
-    def _answer(self, asker: int, answer: FoundValid, found_ms: int) -> None:
+    def _answer(self, asker: int, answer: FoundRetained, found_ms: int) -> None:
         answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)
         if asker == self._peers.slot:
             self._found(answer)
@@ -180,12 +182,12 @@ class Searches:
             self._unsent.setdefault(asker, []).append(answer)
 
 
-def _search(asker: int, normal_form: bytes, after: Key | None, wait_after: Key | None) -> ValidSearch:
+def _search(asker: int, normal_form: bytes, after: Key | None, wait_after: Key | None) -> RetainedSearch:
     try:
         form = decode_normal(normal_form)
     except CodecError as error:
         raise AssertionError(f"connection point {asker} asks with {error}") from error
     cost = 1 + len(normal_form) // LOOKS_BYTES
-    search = ValidSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
+    search = RetainedSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
     search.wait_after = wait_after
     return search

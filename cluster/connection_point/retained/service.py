@@ -1,10 +1,10 @@
 """Sends and answers the requests about retained (valid) publications between connection points.
 
-    FindValid      Return one page of the publications that match a new subscription's filter (`searches.py`).
-    ValidSearches  Several FindValid requests and replies, which one round has produced for the same peer.
-    WithdrawValid  Delete an unpublished publication. The client gets Done when all connection points have replied.
-    TakeValid      Store these publications. A departing connection point sends them last (`handover.py`).
-    FindKeys, ReplaceValid    The two phases of replacing a publication (`replacing.py`).
+    FindRetained      Return one page of the publications that match a new subscription's filter (`searches.py`).
+    RetainedSearches  Several FindRetained requests and replies, which one round has produced for the same peer.
+    WithdrawRetained  Delete an unpublished publication. The client gets Done when all connection points have replied.
+    TakeRetained      Store these publications. A departing connection point sends them last (`handover.py`).
+    FindKeys, ReplaceRetained    The two phases of replacing a publication (`replacing.py`).
 
 The peer channel delivers these messages reliably, so they have no timeouts. After a recovery or a membership change,
 all pending requests are sent again, because a peer may have lost them or publications may have moved. All requests are
@@ -21,36 +21,36 @@ from dataclasses import dataclass
 from functools import partial
 
 from cluster.config import Config
-from cluster.connection_point.journal import Journal, OfValid, Recovered
-from cluster.connection_point.retained.handover import ValidHandover
+from cluster.connection_point.journal import Journal, OfRetained, Recovered
+from cluster.connection_point.retained.handover import RetainedHandover
 from cluster.connection_point.retained.in_flight import InFlight
-from cluster.connection_point.retained.peers import SendTo, ValidPeers
+from cluster.connection_point.retained.peers import RetainedPeers, SendTo
 from cluster.connection_point.retained.replacing import NOBODY, Deny, Permits, Replacing
 from cluster.connection_point.retained.searches import Searches
 from cluster.connection_point.retained.store import (
-    Kept,
     Key,
-    ValidPublications,
+    RetainedEntry,
+    RetainedStore,
     inward,
     well_formed,
 )
 from cluster.errors import NotPermittedError
 from cluster.helpers.empty import NO_DICT
 from cluster.messages import (
-    AboutValid,
+    AboutRetained,
     FindKeys,
-    FindValid,
+    FindRetained,
     FoundKeys,
-    FoundValid,
+    FoundRetained,
     KeyHolder,
-    ReplacedValid,
-    ReplaceValid,
-    TakenValid,
-    TakeValid,
-    WithdrawnValid,
-    WithdrawValid,
+    ReplacedRetained,
+    ReplaceRetained,
+    TakenRetained,
+    TakeRetained,
+    WithdrawnRetained,
+    WithdrawRetained,
 )
-from cluster.messages.retained import ValidSearches
+from cluster.messages.retained import RetainedSearches
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 from cluster.wire.results import ACKNOWLEDGER
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, removal_notice, withdrawal_notice
@@ -80,17 +80,17 @@ class Withdrawal:
     waiting: set[int]
 
 
-class Validity:
+class RetainedService:
     """Owns a connection point's retained publications, and exchanges requests about them with its peers."""
 
     def __init__(self, slot: int, incarnation: int, config: Config, send: SendTo, journal: Journal) -> None:
-        self._peers = ValidPeers(slot, incarnation, send)
+        self._peers = RetainedPeers(slot, incarnation, send)
         self._settings = config.valid
         self._limits = config.client_limits
         self._journal = journal
         self._written = 0
         """The journal batch that contains the store's latest write."""
-        self.store = ValidPublications(config.valid, self._write)
+        self.store = RetainedStore(config.valid, self._write)
         self.replacing = Replacing(
             slot, self.store, self._peers.new_number, self._peers.send_all, self._send_when_written, self._when_written
         )
@@ -107,7 +107,7 @@ class Validity:
         self.counters = dict.fromkeys(names, 0)
         self.in_flight = InFlight()
         self.searches = Searches(self._peers, self.store, self.replacing, self.in_flight)
-        self.handover = ValidHandover(self._peers, self.store, self.replacing, self.counters, self._is_written)
+        self.handover = RetainedHandover(self._peers, self.store, self.replacing, self.counters, self._is_written)
 
     def gauges(self) -> dict[str, int]:
         return self.counters | {
@@ -119,7 +119,7 @@ class Validity:
 
     # Persistence --------------------------------------------------------------------------------------------------
 
-    def _write(self, write: OfValid) -> None:
+    def _write(self, write: OfRetained) -> None:
         self._journal.write(write)
         if self.store.unnoted:
             self._journal.changed(self.store)
@@ -202,7 +202,7 @@ class Validity:
             key = (publisher, instance, first_sequence + place)
             if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
-            kept = Kept(time_us, until_us, expires_ms, False, payload)
+            kept = RetainedEntry(time_us, until_us, expires_ms, False, payload)
             if keys and keys[place]:
                 kept.key, kept.decided, kept.older = keys[place], False, older.get(key[2], ())
                 if self.store.is_followed(kept.key, key):
@@ -275,7 +275,7 @@ class Validity:
             self._begin(one.session, one.request, one.publisher, one.instances, one.sequence, one.found)
         self.handover.restart()
 
-    def _send_when_written(self, slot: int, content: AboutValid) -> None:
+    def _send_when_written(self, slot: int, content: AboutRetained) -> None:
         self._journal.when(self._written, partial(self._peers.send_all, [slot], content))
 
     # Unpublishing -------------------------------------------------------------------------------------------------
@@ -327,7 +327,7 @@ class Validity:
 
         self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
 
-    def _report_removal(self, origin: Key, kept: Kept) -> None:
+    def _report_removal(self, origin: Key, kept: RetainedEntry) -> None:
         """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
         if self.report is not None and self._settings.forwarded and origin[0] != ACKNOWLEDGER:
             for notice in _removal_notices(kept.key, origin, kept.payload):
@@ -350,7 +350,7 @@ class Validity:
             return
         query = self._peers.new_number()
         self._withdrawals[query] = one
-        self._peers.send_all(sorted(others), WithdrawValid(query, publisher, instances, sequence))
+        self._peers.send_all(sorted(others), WithdrawRetained(query, publisher, instances, sequence))
 
     def _answered(self, one: Withdrawal) -> None:
         """Continue an unpublish request after all peers have replied.
@@ -367,15 +367,15 @@ class Validity:
 
     # Messages from peers ------------------------------------------------------------------------------------------
 
-    def received(self, sender: int, content: AboutValid, *, leaving: bool) -> None:
+    def received(self, sender: int, content: AboutRetained, *, leaving: bool) -> None:
         """Handle a peer's request or reply. If `leaving` is set, refuse handovers."""
         match content:
-            case FindValid() | FoundValid() | ValidSearches():
+            case FindRetained() | FoundRetained() | RetainedSearches():
                 self.searches.received(sender, content)
-            case WithdrawValid(query, publisher, instances, sequence):
+            case WithdrawRetained(query, publisher, instances, sequence):
                 withdrawn = self.store.withdraw(publisher, instances, sequence, self._report_removal)
-                self._send_when_written(sender, WithdrawnValid(query, withdrawn))
-            case WithdrawnValid(query, instances):
+                self._send_when_written(sender, WithdrawnRetained(query, withdrawn))
+            case WithdrawnRetained(query, instances):
                 withdrawal = self._withdrawals.get(query)
                 if withdrawal is not None:
                     withdrawal.found.update(instances)
@@ -383,14 +383,14 @@ class Validity:
                     if not withdrawal.waiting:
                         del self._withdrawals[query]
                         self._answered(withdrawal)
-            case TakeValid():
+            case TakeRetained():
                 self._take(sender, content, leaving=leaving)
-            case TakenValid():
+            case TakenRetained():
                 self.handover.taken(sender, content)
-            case FindKeys() | FoundKeys() | ReplaceValid() | ReplacedValid():
+            case FindKeys() | FoundKeys() | ReplaceRetained() | ReplacedRetained():
                 self.replacing.received(sender, content)
 
-    def _take(self, sender: int, question: TakeValid, *, leaving: bool) -> None:
+    def _take(self, sender: int, question: TakeRetained, *, leaving: bool) -> None:
         """Store a departing peer's publications, and acknowledge them once their versions are checked and on disk."""
         keys: dict[str, Key] = {}
         for one in () if leaving else question.publications:
@@ -400,7 +400,7 @@ class Validity:
             elif self.store.take_undecided(place, kept):
                 keys[kept.key] = place
         claim = self.replacing.claim(keys, source=sender) if keys else self._peers.last_number
-        answer = TakenValid(question.query, not leaving)
+        answer = TakenRetained(question.query, not leaving)
         self.replacing.when(claim, partial(self._send_when_written, sender, answer))
 
     # Periodic work ------------------------------------------------------------------------------------------------

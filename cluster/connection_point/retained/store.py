@@ -33,19 +33,19 @@ from sortedcontainers import SortedDict, SortedList
 from cluster.config import ClientLimits, ValidSettings
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.journal import (
-    OfValid,
+    OfRetained,
     Recovered,
-    RemoveValid,
+    RemoveRetained,
     RemoveWithdrawal,
-    SaveValid,
+    SaveRetained,
     SaveWithdrawal,
     Write,
 )
 from cluster.connection_point.notes import OlderValues, is_note, remove_note, save_note, stored_notes
 from cluster.connection_point.retained.capacity import RESERVE, Usage
 from cluster.connection_point.retained.index import Key as Key
-from cluster.connection_point.retained.index import ValidIndex
-from cluster.messages import KeyHolder, ValidPublication
+from cluster.connection_point.retained.index import RetainedIndex
+from cluster.messages import KeyHolder, RetainedPublication
 from cluster.users.names import sharer_of
 from cluster.wire.reserved import NGSI_USER
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
@@ -60,7 +60,7 @@ attributes_of = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | Non
 
 
 @dataclass(slots=True)
-class Kept:
+class RetainedEntry:
     """A retained publication in the store."""
 
     time_us: int
@@ -95,21 +95,21 @@ class Kept:
 _RESULT_KINDS = {PUBLISHER_PREFIX: "conditions", PUBLISHER_PREFIX + SHARED_PREFIX: "shared rules"}
 
 
-class ValidPublications:
+class RetainedStore:
     """A sorted store of retained publications, persisted through `write`. Adding and removing take O(log n)."""
 
-    def __init__(self, settings: ValidSettings, write: Callable[[OfValid], None]) -> None:
+    def __init__(self, settings: ValidSettings, write: Callable[[OfRetained], None]) -> None:
         self._settings = settings
         self._write = write
-        self._valid: SortedDict[Key, Kept] = SortedDict()
+        self._valid: SortedDict[Key, RetainedEntry] = SortedDict()
         self._expiring: SortedList[tuple[int, Key]] = SortedList()
         self._withdrawn: OrderedDict[Key, None] = OrderedDict()
         self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
         self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
         self._usage = Usage()
         self._decided_usage = Usage()
-        self.index = ValidIndex()
-        self.unnoted: dict[Key, Kept] = {}
+        self.index = RetainedIndex()
+        self.unnoted: dict[Key, RetainedEntry] = {}
         """The saved publications whose `older` values `gather` has yet to save."""
         self.refused = 0
         """How many publications `valid.publications` or `valid.bytes` has refused. A role's refusals do not count."""
@@ -155,7 +155,7 @@ class ValidPublications:
             yield f"valid.publications:{kind}", self.count_of(sharer), self._settings.publications // 4
             yield f"valid.bytes:{kind}", self._usage.bytes_by_user[sharer], self._settings.bytes // 4
 
-    def add(self, key: Key, valid: Kept, user_most: int | None = None, login: str = "") -> str | None:
+    def add(self, key: Key, valid: RetainedEntry, user_most: int | None = None, login: str = "") -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
 
         A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
@@ -210,7 +210,7 @@ class ValidPublications:
             self.refused += 1
         return reason
 
-    def take(self, key: Key, valid: Kept) -> None:
+    def take(self, key: Key, valid: RetainedEntry) -> None:
         """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
         held = self._valid.get(key)
         if held is not None:
@@ -220,7 +220,7 @@ class ValidPublications:
             self._put(key, valid)
             self._save(key, valid)
 
-    def take_undecided(self, key: Key, valid: Kept) -> bool:
+    def take_undecided(self, key: Key, valid: RetainedEntry) -> bool:
         """Store a publication handed over by a departing peer, and return whether it is new here.
 
         This is for publications with a key. A new one stays undecided until its version has been checked.
@@ -231,13 +231,15 @@ class ValidPublications:
         self._put(key, valid)
         return True
 
-    def _save(self, key: Key, valid: Kept) -> None:
+    def _save(self, key: Key, valid: RetainedEntry) -> None:
         if not valid.saved and valid.decided:
             valid.saved = True
             if valid.older:
                 self.unnoted[key] = valid
             self._write(
-                SaveValid(*key, valid.time_us, valid.until_us, valid.settled, valid.payload, valid.key, valid.version)
+                SaveRetained(
+                    *key, valid.time_us, valid.until_us, valid.settled, valid.payload, valid.key, valid.version
+                )
             )
 
     def gather(self) -> tuple[list[Write], None]:
@@ -263,10 +265,10 @@ class ValidPublications:
             if until_us is not None:
                 left_us = min(until_us - now_us, until_us - time_us)
                 if left_us <= 0:
-                    self._write(RemoveValid(*key))
+                    self._write(RemoveRetained(*key))
                     continue
                 expires_ms = now_ms + -(-left_us // 1000)
-            self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
+            self._put(key, RetainedEntry(time_us, until_us, expires_ms, settled, payload, True, name, version))
         for key, note in stored_notes(recovered, OlderValues).items():
             if key in self._valid:
                 self._valid[key].older = note.sequences
@@ -282,7 +284,7 @@ class ValidPublications:
         for expires_ms, key in self._expiring:
             self._valid[key].expires_ms = expires_ms
 
-    def _put(self, key: Key, valid: Kept) -> None:
+    def _put(self, key: Key, valid: RetainedEntry) -> None:
         self._valid[key] = valid
         self.index.add(key, attributes_of(valid.payload))
         self._count(key, valid, 1)
@@ -293,7 +295,7 @@ class ValidPublications:
         elif valid.key:
             self._holders[valid.key] = key
 
-    def _count(self, key: Key, valid: Kept, step: int) -> None:
+    def _count(self, key: Key, valid: RetainedEntry, step: int) -> None:
         user, size = _sharer(key, valid), valid.size
         self._usage.change(user, size, step)
         if valid.decided:
@@ -317,7 +319,7 @@ class ValidPublications:
 
     # Replacing keys ---------------------------------------------------------------------------------------------------
 
-    def _decided(self, key: Key, valid: Kept) -> None:
+    def _decided(self, key: Key, valid: RetainedEntry) -> None:
         undecided = self._undecided[valid.key]
         del undecided[key]
         if not undecided:
@@ -383,10 +385,10 @@ class ValidPublications:
         if valid is not None:
             self._unsave(key, valid)
 
-    def _unsave(self, key: Key, valid: Kept) -> None:
+    def _unsave(self, key: Key, valid: RetainedEntry) -> None:
         if valid.saved:
             valid.saved = False
-            self._write(RemoveValid(*key))
+            self._write(RemoveRetained(*key))
             if valid.older:
                 self._remove_note(key)
 
@@ -395,7 +397,7 @@ class ValidPublications:
         publisher: str,
         instances: list[int] | None,
         sequence: int,
-        on_removed: Callable[[Key, Kept], None] | None = None,
+        on_removed: Callable[[Key, RetainedEntry], None] | None = None,
     ) -> list[int]:
         """Remove a publisher's publications with this sequence and add tombstones; return the affected instances.
 
@@ -438,7 +440,7 @@ class ValidPublications:
             following = next(self._valid.irange((following[0], following[1] + 1, -1)), None)
         return found
 
-    def of_instance(self, publisher: str, instance: int) -> list[Kept]:
+    def of_instance(self, publisher: str, instance: int) -> list[RetainedEntry]:
         """Return the publications of one publisher instance, oldest first."""
         return [self._valid[key] for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))]
 
@@ -484,7 +486,7 @@ class ValidPublications:
         keys: Iterator[Key] = self._valid.irange(after, inclusive=(False, False))
         return keys
 
-    def entries(self, keys: Iterable[Key] | None, now_ms: int) -> Iterator[tuple[Key, Kept]]:
+    def entries(self, keys: Iterable[Key] | None, now_ms: int) -> Iterator[tuple[Key, RetainedEntry]]:
         """Yield the unexpired publications with these ids, or all in order if `keys` is None."""
         for key in self._valid if keys is None else keys:
             valid = self._valid.get(key)
@@ -520,18 +522,18 @@ class ValidPublications:
         }
 
 
-def _sharer(key: Key, valid: Kept) -> str:
+def _sharer(key: Key, valid: RetainedEntry) -> str:
     """Return whose share a publication takes. The NGSI server names the user for whom it has stored one."""
     if key[0] == SERVER_CLIENT_ID:
         return f"{SERVER_CLIENT_ID}/{attributes_of(valid.payload).get(NGSI_USER, '')}"
     return sharer_of(key[0])
 
 
-def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
+def outward(key: Key, valid: RetainedEntry, now_ms: int) -> RetainedPublication:
     """Convert a stored publication to the form sent between connection points."""
     left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
     times = valid.time_us, valid.until_us, left_ms
-    return ValidPublication(
+    return RetainedPublication(
         *key,
         *times,
         valid.settled,
@@ -543,11 +545,11 @@ def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
     )
 
 
-def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
+def inward(publication: RetainedPublication, now_ms: int) -> tuple[Key, RetainedEntry]:
     """Convert a publication received from another connection point to its stored form."""
     one = publication
     expires_ms = None if one.left_ms is None else now_ms + one.left_ms
-    kept = Kept(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
+    kept = RetainedEntry(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
     kept.is_final, kept.older = one.is_final, one.older or ()
     return (one.publisher, one.instance, one.sequence), kept
 

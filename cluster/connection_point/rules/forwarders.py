@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription
+from cluster.connection_point.rules.rule_subscription import RuleSubscription
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
@@ -39,7 +39,7 @@ class Forwarders:
         table: ClientTable,
         out: Output,
         channel: PeerChannel,
-        confirm: Callable[[FoldedSubscription[Session], FoundProgress], None],
+        confirm: Callable[[RuleSubscription[Session], FoundProgress], None],
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -47,7 +47,7 @@ class Forwarders:
         self._out = out
         self._channel = channel
         self._confirm = confirm
-        self.waiting: dict[FoldedSubscription[Session], None] = {}
+        self.waiting: dict[RuleSubscription[Session], None] = {}
         """The rules that may have a waiting timer."""
         self._ask_ms = 0
 

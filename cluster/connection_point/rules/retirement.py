@@ -5,8 +5,8 @@ from __future__ import annotations
 from cluster.conditions.definition import check_device
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription
-from cluster.connection_point.rules.runner import ROW_US, Folds, is_migrating
+from cluster.connection_point.rules.rule_subscription import RuleSubscription
+from cluster.connection_point.rules.runner import ROW_US, RuleRunner, is_migrating
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.errors import RefusedError
@@ -19,7 +19,7 @@ from cluster.wire.results import PUBLISHER_PREFIX, publisher_of
 class Retirement:
     """Handles the requests to retire a device. Each reply waits until the change is on disk."""
 
-    def __init__(self, clock: Clock, out: Output, journal: Journal, folds: Folds) -> None:
+    def __init__(self, clock: Clock, out: Output, journal: Journal, folds: RuleRunner) -> None:
         self._clock = clock
         self._out = out
         self._journal = journal
@@ -64,7 +64,7 @@ class Retirement:
         self._journal.close_gate()
         self._out.append(Send(COORDINATOR_PEER, reply))
 
-    def _retire(self, folded: FoldedSubscription[Session], device: Device) -> bool:
+    def _retire(self, folded: RuleSubscription[Session], device: Device) -> bool:
         """Delete a device's state in a running rule, queue the results, and return whether the rule had such state."""
         assert folded.fold is not None, "the rule is running"
         results = folded.fold.retire(device, self._clock.time_us)

@@ -8,27 +8,27 @@ from cluster.config import FoldingSettings
 from cluster.connection_point.records import Session
 from cluster.errors import FilterError
 from cluster.rules.event_time import CLOCK_SIZE
-from cluster.rules.parsed import Query
-from cluster.rules.rows import BYTES_SETTING, ROW_SIZE, FoldBudget, FoldLimits
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import BYTES_SETTING, ROW_SIZE, RuleBudget, RuleLimits
 from cluster.rules.table import KEY_FILL
 from cluster.users.names import sharer_of
 
 
-class FoldBudgets:
+class RuleBudgets:
     """Tracks the memory that rules use, and refuses a new rule if a memory limit is reached."""
 
     def __init__(self, settings: FoldingSettings) -> None:
-        self.limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
+        self.limits = RuleLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
         self._settings = settings
         self._is_doubled = False
-        self.rows = FoldBudget(settings.total_keys, settings.bytes)
-        self.backlogs = FoldBudget(1, settings.bytes)
+        self.rows = RuleBudget(settings.total_keys, settings.bytes)
+        self.backlogs = RuleBudget(1, settings.bytes)
         """`rows` and `backlogs` are the totals of this connection point, which the sessions' budgets draw on."""
-        self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
+        self._budgets: dict[int, tuple[RuleBudget, RuleBudget]] = {}
         """For each session, the memory budgets for its rule state and for its backlogs."""
 
-    def check(self, session: Session, number: int, query: Query) -> None:
+    def check(self, session: Session, number: int, query: ParsedRule) -> None:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.knows_folds:
             raise FilterError("this client is too old for rules ('then ...')")
@@ -65,18 +65,18 @@ class FoldBudgets:
         self._is_doubled = (has_arrived or self._is_doubled) and self.rows.size >= settings.exact_bytes
         self.rows.resize(settings.total_keys, settings.bytes * (2 if self._is_doubled else 1))
 
-    def _new_budgets(self, session: Session) -> tuple[FoldBudget, FoldBudget]:
+    def _new_budgets(self, session: Session) -> tuple[RuleBudget, RuleBudget]:
         is_owned = session.permission.user or (session.durable is not None and session.durable.is_owned)
         user = sharer_of(session.client_id) if is_owned or session.is_condition else ""
-        for_rows = FoldBudget(self._client_keys, self._client_bytes, self.rows, user)
-        return for_rows, FoldBudget(1, self._client_bytes, self.backlogs, user)
+        for_rows = RuleBudget(self._client_keys, self._client_bytes, self.rows, user)
+        return for_rows, RuleBudget(1, self._client_bytes, self.backlogs, user)
 
     @property
     def fill(self) -> float:
         """How close `folding.bytes` is to refusing new keys to large clients, which have seven eighths of it."""
         return self.rows.fill / (7 / 8 * KEY_FILL)
 
-    def of(self, session: Session) -> tuple[FoldBudget, FoldBudget]:
+    def of(self, session: Session) -> tuple[RuleBudget, RuleBudget]:
         """Return a session's memory budgets for rule state and for buffered readings, creating them if necessary."""
         if session.key not in self._budgets:
             self._budgets[session.key] = self._new_budgets(session)

@@ -9,16 +9,16 @@ import msgspec
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription
-from cluster.connection_point.rules.runner import Folds
-from cluster.rules.rows import Arrival, RuleResult
+from cluster.connection_point.rules.rule_subscription import RuleSubscription
+from cluster.connection_point.rules.runner import RuleRunner
+from cluster.rules.rows import RuleInput, RuleResult
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-def take_past(folds: Folds, session: Session, replay: Replay, chunk: Chunk) -> None:
+def take_past(folds: RuleRunner, session: Session, replay: Replay, chunk: Chunk) -> None:
     """Feed notifications to the rule of a subscription with `since`. The rule's clock follows their times."""
     folded = session.folds[replay.number]
     results: list[RuleResult] = []
@@ -32,12 +32,12 @@ def take_past(folds: Folds, session: Session, replay: Replay, chunk: Chunk) -> N
         if replay.outages:
             results += _pass_outages(folds, folded, replay, time_us)
         results += _advance_past(folds, folded, replay, time_us - folds.grace_us)
-        arrival = Arrival(publisher, instance, sequence, time_us, payload)
+        arrival = RuleInput(publisher, instance, sequence, time_us, payload)
         results += folds.feed(folded, arrival, _attributes.decode(payload), is_retained=True)
     _push_past(folds, folded, replay, results)
 
 
-def reach_cut(folds: Folds, session: Session, replay: Replay, time_us: int, *, is_over: bool) -> None:
+def reach_cut(folds: RuleRunner, session: Session, replay: Replay, time_us: int, *, is_over: bool) -> None:
     """Advance the rule, if any, of a subscription that has received everything up to this time.
 
     At the end of its past, a rule with `warm` emits its state.
@@ -54,7 +54,9 @@ def reach_cut(folds: Folds, session: Session, replay: Replay, time_us: int, *, i
         folds.push(session, replay.number, state, initial=True)
 
 
-def _pass_outages(folds: Folds, folded: FoldedSubscription[Session], replay: Replay, time_us: int) -> list[RuleResult]:
+def _pass_outages(
+    folds: RuleRunner, folded: RuleSubscription[Session], replay: Replay, time_us: int
+) -> list[RuleResult]:
     """Discount the cluster's downtime before `time_us`, as a rule did that was running then.
 
     A crash leaves no record of its time, so an outage begins at the last stored publication before the restart.
@@ -70,7 +72,9 @@ def _pass_outages(folds: Folds, folded: FoldedSubscription[Session], replay: Rep
     return results
 
 
-def _advance_past(folds: Folds, folded: FoldedSubscription[Session], replay: Replay, clock_us: int) -> list[RuleResult]:
+def _advance_past(
+    folds: RuleRunner, folded: RuleSubscription[Session], replay: Replay, clock_us: int
+) -> list[RuleResult]:
     if replay.cursor.is_caught_up:
         clock_us = min(clock_us, folds.clock_us)  # the rules' clock waits for retransmissions after a recovery
     if folded.fold is None or folded.fold.due_us > clock_us:
@@ -80,7 +84,7 @@ def _advance_past(folds: Folds, folded: FoldedSubscription[Session], replay: Rep
     return folded.fold.advance(clock_us)
 
 
-def _push_past(folds: Folds, folded: FoldedSubscription[Session], replay: Replay, results: list[RuleResult]) -> None:
+def _push_past(folds: RuleRunner, folded: RuleSubscription[Session], replay: Replay, results: list[RuleResult]) -> None:
     folds.store.changed(folded)
     folds.schedule(folded)
     is_past = not replay.cursor.is_caught_up

@@ -16,27 +16,27 @@ import msgspec
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.conditions.divisions import Divisions
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription, MovedFold
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.rule_subscription import MovedRule, RuleSubscription
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.rules.session_rules import Sequences
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.rules.subscription import read_subscription
 
-_moved = msgspec.msgpack.Decoder(dict[int, MovedFold]).decode
+_moved = msgspec.msgpack.Decoder(dict[int, MovedRule]).decode
 
 
 def moved_folds(session: Session) -> bytes:
-    """Serialise the state of all of a session's rules for `FoldResumption.take_over`. Return b"" if it has none."""
+    """Serialise the state of all of a session's rules for `RuleResumption.take_over`. Return b"" if it has none."""
     states = {number: folded.moved() for number, folded in session.folds.items() if not folded.awaits_state}
     return msgspec.msgpack.encode(states) if states else b""
 
 
-class FoldResumption:
+class RuleResumption:
     """Restores the rules of sessions that were started in another process."""
 
-    def __init__(self, table: ClientTable, folds: Folds, divisions: Divisions) -> None:
+    def __init__(self, table: ClientTable, folds: RuleRunner, divisions: Divisions) -> None:
         self._divisions = divisions
         self._table = table
         self._folds = folds
@@ -63,7 +63,7 @@ class FoldResumption:
         self._folds.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
         self._divisions.resume(cuts, recovered.listening_us)
 
-    def open_held(self, session: Session) -> list[FoldedSubscription[Session]]:
+    def open_held(self, session: Session) -> list[RuleSubscription[Session]]:
         """Create empty rule state for each subscription of a durable session that is recovered or migrating here."""
         durable = session.as_durable
         for number, held in durable.subscriptions.items():
@@ -93,10 +93,10 @@ class FoldResumption:
 
     def resume(
         self,
-        folded: FoldedSubscription[Session],
-        state: MovedFold | None,
+        folded: RuleSubscription[Session],
+        state: MovedRule | None,
         marks: Sequences,
-        restarted: Callable[[FoldedSubscription[Session]], None] = lambda _: None,
+        restarted: Callable[[RuleSubscription[Session]], None] = lambda _: None,
     ) -> None:
         """Load a subscription's rule state, then process the buffered readings that the state does not include.
 
@@ -120,7 +120,7 @@ class FoldResumption:
         self._folds.take_all(folded, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)])
 
 
-def _load(folded: FoldedSubscription[Session], state: MovedFold) -> bool:
+def _load(folded: RuleSubscription[Session], state: MovedRule) -> bool:
     """Load migrated state into a subscription. Return False if it is corrupt or belongs to a different rule."""
     folded.resume(state.status)
     for arrival in state.backlog:

@@ -14,12 +14,12 @@ from itertools import islice
 
 import msgspec
 
-from cluster.connection_point.journal import Journal, RemoveFold, SaveFold, SaveListening, Write
+from cluster.connection_point.journal import Journal, RemoveRule, SaveListening, SaveRule, Write
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import Backlog, FoldedSubscription, FoldStatus
+from cluster.connection_point.rules.rule_subscription import Backlog, RuleStatus, RuleSubscription
 from cluster.messages.ids import SESSION_MASK
-from cluster.rules.records import FoldRecord, FoldRecorder
-from cluster.rules.rows import Arrival
+from cluster.rules.records import RuleRecord, RuleRecorder
+from cluster.rules.rows import RuleInput
 
 STATUS, BACKLOG, RETAINED = b"s", b"b", b"v"
 LISTENING_US = 5_000_000
@@ -29,34 +29,34 @@ After a crash the outage is counted from the last heartbeat, so an alarm can be 
 """
 
 _encode = msgspec.msgpack.Encoder().encode
-_status = msgspec.msgpack.Decoder(FoldStatus).decode
-_arrival = msgspec.msgpack.Decoder(Arrival).decode
+_status = msgspec.msgpack.Decoder(RuleStatus).decode
+_arrival = msgspec.msgpack.Decoder(RuleInput).decode
 
 
-class FoldStore:
+class RuleStore:
     """Tracks which durable rules have changed, and supplies their writes to the journal. `count` is the number of
     durable rules.
     """
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._changed: dict[FoldedSubscription[Session], None] = {}
+        self._changed: dict[RuleSubscription[Session], None] = {}
         self.count = 0
         self._listening_us = self._saved_us = 0
 
-    def changed(self, folded: FoldedSubscription[Session]) -> None:
+    def changed(self, folded: RuleSubscription[Session]) -> None:
         """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
         if folded.session.durable is not None and folded not in self._changed:
             self._changed[folded] = None
             self._journal.changed(self)
 
-    def erase(self, folded: FoldedSubscription[Session]) -> None:
+    def erase(self, folded: RuleSubscription[Session]) -> None:
         """Delete a subscription's stored rule state. Its next change writes the whole state again."""
         if folded.session.durable is not None:
             self._changed.pop(folded, None)
             folded.recorder, folded.saved_status = None, b""
             folded.backlog.saved = folded.retained.saved = range(0)
-            self._journal.write(RemoveFold(folded.session.durable.number, folded.number))
+            self._journal.write(RemoveRule(folded.session.durable.number, folded.number))
             if (replay := folded.session.subscriptions.replays.get(folded.number)) is not None:
                 replay.save_again()  # its position is among the deleted records
 
@@ -66,9 +66,9 @@ class FoldStore:
         if self.count and now_us - self._saved_us >= LISTENING_US:
             self._journal.changed(self)
 
-    def read(self, folded: FoldedSubscription[Session], records: list[FoldRecord]) -> None:
+    def read(self, folded: RuleSubscription[Session], records: list[RuleRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
-        own: list[FoldRecord] = []
+        own: list[RuleRecord] = []
         backlogs = _backlogs(folded)
         for key, part, data in records:
             if key == STATUS:
@@ -81,7 +81,7 @@ class FoldStore:
         for one in backlogs.values():
             one.saved = range(one.first, one.first + len(one.readings))
         if folded.fold is not None:
-            folded.recorder = FoldRecorder(folded.fold)
+            folded.recorder = RuleRecorder(folded.fold)
             folded.recorder.read(own)
 
     def gather(self) -> tuple[list[Write], None]:
@@ -99,10 +99,10 @@ class FoldStore:
         """
 
 
-def _changes(folded: FoldedSubscription[Session]) -> SaveFold:
+def _changes(folded: RuleSubscription[Session]) -> SaveRule:
     """Return the write that saves a subscription's changes since it was last persisted."""
     if folded.recorder is None and folded.fold is not None:
-        folded.recorder = FoldRecorder(folded.fold)
+        folded.recorder = RuleRecorder(folded.fold)
     removed, records = ([], []) if folded.recorder is None else folded.recorder.take()
     status = _encode(folded.status())
     if status != folded.saved_status:
@@ -116,9 +116,9 @@ def _changes(folded: FoldedSubscription[Session]) -> SaveFold:
             newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)
             new = islice(newest_first, places.stop - saved.stop)
             records += [(kind + place.to_bytes(8), 0, _encode(arrival)) for place, arrival in new]
-    return SaveFold(folded.session.key & SESSION_MASK, folded.number, removed, records)
+    return SaveRule(folded.session.key & SESSION_MASK, folded.number, removed, records)
 
 
-def _backlogs(folded: FoldedSubscription[Session]) -> dict[bytes, Backlog]:
+def _backlogs(folded: RuleSubscription[Session]) -> dict[bytes, Backlog]:
     """Return a subscription's buffers by the first byte of their record keys."""
     return {BACKLOG: folded.backlog, RETAINED: folded.retained}

@@ -11,10 +11,10 @@ import msgspec
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.rules.session_rules import Sequences
 from cluster.rules.keys import Key
-from cluster.rules.parsed import Query
-from cluster.rules.records import FoldRecorder
-from cluster.rules.rows import Arrival, FoldBudget, size_of
-from cluster.rules.running import Fold
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.records import RuleRecorder
+from cluster.rules.rows import RuleBudget, RuleInput, size_of
+from cluster.rules.running import RunningRule
 from cluster.rules.skips import Skip
 
 Taken = deque[tuple[int, int, str, int, int, Key | Skip | None]]
@@ -30,9 +30,9 @@ class Backlog:
 
     __slots__ = ("_budget", "dropped", "first", "readings", "saved")
 
-    def __init__(self, budget: FoldBudget) -> None:
+    def __init__(self, budget: RuleBudget) -> None:
         self._budget = budget
-        self.readings: deque[Arrival] = deque()
+        self.readings: deque[RuleInput] = deque()
         self.first = 0
         """The index of the oldest buffered reading, counting all readings ever added."""
         self.saved = range(0)
@@ -45,7 +45,7 @@ class Backlog:
         """Whether the buffered readings are within the memory limits of both the client and the connection point."""
         return self._budget.has_capacity
 
-    def add(self, arrival: Arrival) -> None:
+    def add(self, arrival: RuleInput) -> None:
         self.readings.append(arrival)
         self._budget.add(0, size_of(arrival))
 
@@ -54,10 +54,10 @@ class Backlog:
             oldest = self._pop()
             self.dropped[oldest.publisher, oldest.instance] = oldest.sequence
 
-    def take(self) -> list[Arrival]:
+    def take(self) -> list[RuleInput]:
         return [self._pop() for _ in range(len(self.readings))]
 
-    def _pop(self) -> Arrival:
+    def _pop(self) -> RuleInput:
         arrival = self.readings.popleft()
         self.first += 1
         self._budget.add(0, -size_of(arrival))
@@ -86,10 +86,10 @@ class LastEdits(NamedTuple):
     """The latest receive permissions, each with the number of its first result. Empty if there was only one."""
 
 
-class FoldStatus(msgspec.Struct, array_like=True):
+class RuleStatus(msgspec.Struct, array_like=True):
     """The persisted status of a subscription with a rule, apart from the rule state and the backlog.
 
-    The fields are copied from FoldedSubscription, Backlog (`dropped`) and Initial (`live_from`).
+    The fields are copied from RuleSubscription, Backlog (`dropped`) and Initial (`live_from`).
     """
 
     failure: dict[str, Any] | None = None
@@ -99,16 +99,16 @@ class FoldStatus(msgspec.Struct, array_like=True):
     edits: LastEdits = LastEdits()
 
 
-class MovedFold(msgspec.Struct, array_like=True):
+class MovedRule(msgspec.Struct, array_like=True):
     """A subscription's rule state, as sent to another connection point when its client migrates.
 
-    `fold` is the output of `Fold.encoded`, or empty if the rule has ended.
+    `fold` is the output of `RunningRule.encoded`, or empty if the rule has ended.
     """
 
-    status: FoldStatus
+    status: RuleStatus
     fold: bytes
-    backlog: list[Arrival]
-    retained: list[Arrival] = []
+    backlog: list[RuleInput]
+    retained: list[RuleInput] = []
 
 
 class _Subscriptions(Protocol):
@@ -129,14 +129,14 @@ SessionT = TypeVar("SessionT", bound=_Session)
 
 
 @dataclass(slots=True, eq=False)
-class FoldedSubscription(Generic[SessionT]):
+class RuleSubscription(Generic[SessionT]):
     session: SessionT
     number: int
     filter: str
     """The part of the subscription's text before `then`."""
-    query: Query | None
+    query: ParsedRule | None
     """The parsed rule; None if it was recovered from disk and this release cannot parse it."""
-    fold: Fold | None
+    fold: RunningRule | None
     """The running rule; None once the subscription is closed or the rule has failed."""
     backlog: Backlog
     retained: Backlog
@@ -150,7 +150,7 @@ class FoldedSubscription(Generic[SessionT]):
     """Whether the rule state has yet to arrive from a migration's source. Readings wait in the backlog meanwhile."""
     due_us: int | None = None
     """When this rule's next timer is due, in microseconds. Timer heap entries with another time are stale."""
-    recorder: FoldRecorder | None = None
+    recorder: RuleRecorder | None = None
     saved_status: bytes = b""
     notices: dict[str, SkipNotice] = field(default_factory=dict)
     """The next notice for each reason to skip readings."""
@@ -164,12 +164,12 @@ class FoldedSubscription(Generic[SessionT]):
     """The keys of a condition's readings, while they are counted to decide on a division."""
     edits: LastEdits = field(default_factory=LastEdits)
 
-    def status(self) -> FoldStatus:
+    def status(self) -> RuleStatus:
         initial = self.session.subscriptions.serving.get(self.number)
         live_from = {} if initial is None else initial.live_from
-        return FoldStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from, self.edits)
+        return RuleStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from, self.edits)
 
-    def resume(self, status: FoldStatus) -> None:
+    def resume(self, status: RuleStatus) -> None:
         """Apply a status that was loaded from disk or received in a migration."""
         self.awaits_valid, self.backlog.dropped, self.edits = status.awaits_valid, status.dropped, status.edits
         initial = self.session.subscriptions.serving.get(self.number)
@@ -179,10 +179,10 @@ class FoldedSubscription(Generic[SessionT]):
         if status.failure is not None:
             self.end(status.failure)
 
-    def moved(self) -> MovedFold:
+    def moved(self) -> MovedRule:
         """Return the status, rule state and backlog, for migration to another connection point."""
         state = b"" if self.fold is None else self.fold.encoded()
-        return MovedFold(self.status(), state, list(self.backlog.readings), list(self.retained.readings))
+        return MovedRule(self.status(), state, list(self.backlog.readings), list(self.retained.readings))
 
     def end(self, failure: dict[str, Any] | None = None) -> None:
         if self.fold is not None:
@@ -192,7 +192,7 @@ class FoldedSubscription(Generic[SessionT]):
         self.fold = self.recorder = None
         self.failure = failure
 
-    def note(self, arrival: Arrival, outcome: Key | Skip | None) -> None:
+    def note(self, arrival: RuleInput, outcome: Key | Skip | None) -> None:
         """Log the key under which the rule has processed a reading, or why it skipped the reading, for `explain`."""
         place = self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, outcome
         self.taken.append(place)

@@ -36,9 +36,9 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.rules.forwarders import Forwarders
 from cluster.connection_point.rules.lifetimes import Lifetime, Lifetimes
 from cluster.connection_point.rules.result_chunks import result_chunk
-from cluster.connection_point.rules.rule_budgets import FoldBudgets
-from cluster.connection_point.rules.rule_store import FoldStore
-from cluster.connection_point.rules.rule_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.rules.rule_budgets import RuleBudgets
+from cluster.connection_point.rules.rule_store import RuleStore
+from cluster.connection_point.rules.rule_subscription import Backlog, RuleSubscription, Taken
 from cluster.connection_point.rules.skip_notices import SkipNotices
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
@@ -47,14 +47,14 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import RefusedError
 from cluster.language.evaluate import evaluate
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.relay import FoundProgress
 from cluster.payloads.reader import PayloadReader
 from cluster.rules.clocks import StepDetector
-from cluster.rules.parsed import Query
-from cluster.rules.rows import Arrival, RuleResult
-from cluster.rules.running import Fold
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.running import RunningRule
 from cluster.rules.skips import REASONS
 from cluster.rules.table import SUMMARY_FILL
 from cluster.uplink.privacy.never import Never
@@ -78,32 +78,32 @@ ROW_US = 5
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-def is_migrating(folded: FoldedSubscription[Session]) -> bool:
+def is_migrating(folded: RuleSubscription[Session]) -> bool:
     """Return whether a rule's state is on its way to or from another connection point."""
     return folded.awaits_state or folded.is_dividing or folded.session.is_frozen or folded.session.rules.are_stopped
 
 
-def _may_emit(folded: FoldedSubscription[Session]) -> bool:
+def _may_emit(folded: RuleSubscription[Session]) -> bool:
     """Return whether a rule has processed all readings that have arrived, and its client's queue has space."""
     session = folded.session
     return not (folded.awaits_valid or folded.awaits_state or session.is_frozen) and session.is_within_limit
 
 
-def _replay_of(folded: FoldedSubscription[Session]) -> Replay | None:
+def _replay_of(folded: RuleSubscription[Session]) -> Replay | None:
     return folded.session.subscriptions.replays.get(folded.number)
 
 
-def _is_in_past(folded: FoldedSubscription[Session]) -> bool:
+def _is_in_past(folded: RuleSubscription[Session]) -> bool:
     """Return whether a rule runs on stored publications for the first time, so that the wall clock is irrelevant."""
     return (replay := _replay_of(folded)) is not None and not replay.cursor.is_caught_up
 
 
-def _is_behind(folded: FoldedSubscription[Session]) -> bool:
+def _is_behind(folded: RuleSubscription[Session]) -> bool:
     """Return whether a rule's clock follows the publications that its subscription has yet to deliver."""
     return (replay := _replay_of(folded)) is not None and replay.is_behind
 
 
-class Folds:
+class RuleRunner:
     """Runs the rules of all subscriptions of one connection point."""
 
     def __init__(
@@ -118,7 +118,7 @@ class Folds:
         channel: PeerChannel,
         payloads: PayloadReader,
     ) -> None:
-        self.store = FoldStore(journal)
+        self.store = RuleStore(journal)
         self.lifetimes = Lifetimes()
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
         self.forwarders = Forwarders(clock, membership, table, out, channel, self._confirm)
@@ -135,7 +135,7 @@ class Folds:
         settings = config.folding
         self.grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
         self.reconnect_us = 1_000_000 * settings.reconnect_grace_s
-        self.budgets = FoldBudgets(settings)
+        self.budgets = RuleBudgets(settings)
         self._limits = self.budgets.limits
         self.retained_fills: Callable[[], Iterable[tuple[str, float, str]]] = tuple
         """Returns the use of the limits on retained publications, whose store is created after this object."""
@@ -146,10 +146,10 @@ class Folds:
         self._steps = StepDetector()
         self._stopped_until_us = 0
         """Rule timers are paused until this wall-clock time."""
-        self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
+        self._due: list[tuple[int, int, RuleSubscription[Session]]] = []
         """The timer heap: (due time, tie-breaker, subscription)."""
         self._taken: Taken = deque(maxlen=REMEMBERED)
-        self.active: dict[FoldedSubscription[Session], None] | None = None
+        self.active: dict[RuleSubscription[Session], None] | None = None
         """The rules that have run since their limits were last checked; None until the first check."""
         self._pushed = 0
         self._count = 0
@@ -157,7 +157,7 @@ class Folds:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def open(
-        self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
+        self, session: Session, number: int, query: ParsedRule | None, *, filter: str, again: bool, valid: bool
     ) -> None:
         """Start, replace or remove a subscription's rule. An update that keeps the same rule keeps its state.
 
@@ -181,7 +181,7 @@ class Folds:
             elif again or former is not None:
                 self._send_restarted(folded)
 
-    def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription[Session]:
+    def begin(self, session: Session, number: int, filter: str, query: ParsedRule | None) -> RuleSubscription[Session]:
         """Register a subscription with empty rule state. If `query` is None, no rule runs."""
         self._follow_wall_clock()
         if session.connection is not None:
@@ -193,14 +193,14 @@ class Folds:
         for_rows, for_backlog = self.budgets.of(session)
         replay = session.subscriptions.replays.get(number)
         start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
-        fold = None if query is None else Fold(query, start_us, self._limits, for_rows, session.context)
+        fold = None if query is None else RunningRule(query, start_us, self._limits, for_rows, session.context)
         if fold is not None:
             fold.side_messages.set_filter(filter)
             fold.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
         if fold is not None and session.is_condition:
             fold.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
-        folded = FoldedSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
+        folded = RuleSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
         session.folds[number] = folded
         self._count += 1
         self.store.count += session.durable is not None
@@ -208,7 +208,7 @@ class Folds:
         self.schedule(folded)
         return folded
 
-    def restart(self, former: FoldedSubscription[Session]) -> FoldedSubscription[Session]:
+    def restart(self, former: RuleSubscription[Session]) -> RuleSubscription[Session]:
         """Discard a subscription's rule state, notify the client, and return the replacement subscription object."""
         session = former.session
         waiting, retained = former.backlog.take(), former.retained.take()
@@ -225,7 +225,7 @@ class Folds:
         self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
         return folded
 
-    def _send_restarted(self, folded: FoldedSubscription[Session]) -> None:
+    def _send_restarted(self, folded: RuleSubscription[Session]) -> None:
         assert folded.fold is not None, "it has just begun"
         folded.fold.emitted = 1
         self._counters["fold_restarts"] += 1
@@ -300,7 +300,7 @@ class Folds:
                 folded.recorder.drop_steps()
                 self.store.changed(folded)
 
-    def divide(self, folded: FoldedSubscription[Session], buckets: int, numbers_ahead: int) -> bytes:
+    def divide(self, folded: RuleSubscription[Session], buckets: int, numbers_ahead: int) -> bytes:
         """Take the keys in these buckets out of a condition, and return their state for a new part.
 
         The new part's result numbers start `numbers_ahead` above those of this one.
@@ -309,13 +309,11 @@ class Folds:
         self.store.changed(folded)
         return folded.fold.divide(buckets, folded.fold.emitted + numbers_ahead)
 
-    def after_outage(
-        self, folded: FoldedSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int
-    ) -> bytes:
+    def after_outage(self, folded: RuleSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int) -> bytes:
         """Return the result of `divide` as it would be had it stayed in the rule during a restart."""
         assert folded.fold is not None, "the rule is running"
         now_us = self._clock.time_us
-        fold = Fold(folded.fold.query, now_us, self._limits)
+        fold = RunningRule(folded.fold.query, now_us, self._limits)
         fold.restore(state)
         fold.pause(begin_us or now_us, now_us, min(now_us - begin_us, self.reconnect_us))
         fold.emitted = folded.fold.emitted + numbers_ahead  # restoring a backup raises the numbers
@@ -377,14 +375,14 @@ class Folds:
         ):
             last, end = first + matches, at + length
             payload = chunk.payload[at:end]
-            arrival: Arrival | None = None
+            arrival: RuleInput | None = None
             for number in numbers[first:last]:
                 folded = folds.get(number)
                 if folded is None:
                     continue
                 if arrival is None:
                     publisher, instance, time_us = chunk.runs[run]
-                    arrival = Arrival(publisher, instance, sequence, time_us, payload)
+                    arrival = RuleInput(publisher, instance, sequence, time_us, payload)
                     attributes = _attributes.decode(payload)
                 found = self._fold(folded, arrival, attributes)
                 if found:
@@ -393,7 +391,7 @@ class Folds:
         rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
         return rest, joined(results) if results else None
 
-    def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
+    def take_valid(self, session: Session, number: int, publications: list[RetainedPublication], *, last: bool) -> None:
         """Collect the retained publications for a new subscription's rule, which arrive sorted by publisher.
 
         After the last batch, or when they exceed the client's memory limit, the rule processes them in time order.
@@ -405,14 +403,14 @@ class Folds:
             if session.durable is None and not one.is_final:
                 session.rules.retained = session.rules.retained or {}
                 session.rules.retained[number, one.publisher, one.instance, one.sequence] = self._clock.now_ms
-            folded.retained.add(Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
+            folded.retained.add(RuleInput(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
         if last or not folded.awaits_valid or not folded.retained.has_capacity:
             self._take_retained(folded)
         if last:
             folded.awaits_valid = False
             self.take_all(folded, folded.backlog.take())
 
-    def _take_retained(self, folded: FoldedSubscription[Session]) -> None:
+    def _take_retained(self, folded: RuleSubscription[Session]) -> None:
         arrivals = folded.retained.take()
         if folded.fold is None:
             return
@@ -424,17 +422,17 @@ class Folds:
                 each.late = False  # retained publications predate the rule's clock, so they are not late
             self.push(folded.session, folded.number, results, initial=True)
 
-    def take_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> None:
+    def take_all(self, folded: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
         """Feed buffered readings to a rule, and queue its results for the client."""
         results = self._fold_all(folded, arrivals)
         if results:
             self.push(folded.session, folded.number, results)
 
-    def _fold_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> list[RuleResult]:
+    def _fold_all(self, folded: RuleSubscription[Session], arrivals: list[RuleInput]) -> list[RuleResult]:
         return [result for one in arrivals for result in self._fold(folded, one, _attributes.decode(one.payload))]
 
     def _fold(
-        self, folded: FoldedSubscription[Session], arrival: Arrival, attributes: dict[str, Any]
+        self, folded: RuleSubscription[Session], arrival: RuleInput, attributes: dict[str, Any]
     ) -> list[RuleResult]:
         """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained publications."""
         rules = folded.session.rules
@@ -461,8 +459,8 @@ class Folds:
 
     def feed(
         self,
-        folded: FoldedSubscription[Session],
-        arrival: Arrival,
+        folded: RuleSubscription[Session],
+        arrival: RuleInput,
         attributes: dict[str, Any],
         *,
         is_retained: bool = False,
@@ -533,7 +531,7 @@ class Folds:
             self.store.changed(folded)
             self.schedule(folded)
 
-    def running(self) -> Iterator[FoldedSubscription[Session]]:
+    def running(self) -> Iterator[RuleSubscription[Session]]:
         for session in self._table.sessions.values():
             yield from (folded for folded in session.folds.values() if folded.fold is not None)
 
@@ -578,7 +576,7 @@ class Folds:
         fills = [fill for _, fill, _ in self.retained_fills()] if is_retained else []
         return max([self.budgets.rows.key_fill, *fills]) >= SUMMARY_FILL
 
-    def _confirm(self, folded: FoldedSubscription[Session], progress: FoundProgress) -> None:
+    def _confirm(self, folded: RuleSubscription[Session], progress: FoundProgress) -> None:
         """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""
         if folded.fold is None or _is_behind(folded) or is_migrating(folded) or not _may_emit(folded):
             return
@@ -604,7 +602,7 @@ class Folds:
                 self.store.changed(folded)
                 self.schedule(folded)
 
-    def schedule(self, folded: FoldedSubscription[Session]) -> None:
+    def schedule(self, folded: RuleSubscription[Session]) -> None:
         """After a rule has run, schedule its next timer and the notices about the readings that it skipped."""
         if folded.fold is None:
             return

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription, SkipNotice
+from cluster.connection_point.rules.rule_subscription import RuleSubscription, SkipNotice
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import SKIPPED_FOR, Counters
 from cluster.connection_point.state.membership import Membership
@@ -51,10 +51,10 @@ class SkipNotices:
         self._out = out
         self._counters = counters
         self._relay = relay
-        self._pending: dict[FoldedSubscription[Session], None] = {}
+        self._pending: dict[RuleSubscription[Session], None] = {}
         self._looked_ms = 0
 
-    def collect(self, folded: FoldedSubscription[Session]) -> None:
+    def collect(self, folded: RuleSubscription[Session]) -> None:
         """Move a rule's counts of skipped readings to the metrics and to its next notices."""
         assert folded.fold is not None, "only a running rule skips readings"
         for reason, count, detail in folded.fold.skips.take():

@@ -105,7 +105,7 @@ class ChangeReplay:
         return chosen
 
 
-class Changes:
+class PendingChanges:
     """Tracks the subscription changes that are in flight to the matchers.
 
     Args:

@@ -25,7 +25,7 @@ from cluster.language.normal import NOTHING
 from cluster.language.normalise import Work
 from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
 from cluster.rules.needs import fit_with_rule
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 from cluster.wire import frames
 
@@ -46,7 +46,7 @@ class FilterChecker:
         self._clock = clock
         self._table = table
         self._out = out
-        self._waiting: list[tuple[Session, int | None, int, bytes, Query | None]] = []
+        self._waiting: list[tuple[Session, int | None, int, bytes, ParsedRule | None]] = []
         """Unanswered requests: (session, connection, request id, normal form, rule)."""
         self._seen = Seen()
         """The cached attribute statistics, received at `_seen_ms`."""

@@ -26,7 +26,7 @@ from cluster.language.replay_clauses import age_us, split_past
 from cluster.language.text import template_of_text
 from cluster.language.tree import Tree
 from cluster.messages import Definition
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 from cluster.users.permission import Permission
 from cluster.wire.frames import Define
@@ -41,7 +41,7 @@ class ParsedSubscription(NamedTuple):
     """Why the subscription was rejected. If set, the following fields are empty."""
     filter: str = ""
     """The filter part of the subscription's text, before any rule."""
-    rule: Query | None = None
+    rule: ParsedRule | None = None
     normal_form: bytes = b""
     """The encoded filter for the matchers; empty if it has `$names`, because it then depends on the client's
     context.

@@ -24,12 +24,12 @@ from cluster.connection_point.delivery.guard import CLOCKS_US, Guard
 from cluster.connection_point.delivery.shared_groups import follow_role
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.filters import Filing
 from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_task import permitted_form
@@ -67,9 +67,9 @@ class ReceivePermissions:
         gate: Gate,
         filter_quotas: FilterQuotas,
         config: Config,
-        changes: Changes,
+        changes: PendingChanges,
         durable_sessions: DurableSessions,
-        folds: Folds,
+        folds: RuleRunner,
     ) -> None:
         self._folds = folds
         self._clock = clock

@@ -17,13 +17,13 @@ from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.retained.service import Validity
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.filters import ContextFilter
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
@@ -39,7 +39,7 @@ from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.rules.hints import never_true
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_lifetime, read_subscription
 from cluster.wire import frames
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, PASSIVE
@@ -56,7 +56,7 @@ class _AcceptedSubscription(NamedTuple):
     """A validated Subscribe request. `policy` is the parsed queue policy, and `stored_policy` the text to store."""
 
     filter: str
-    rule: Query | None
+    rule: ParsedRule | None
     normal_form: bytes
     with_names: ContextFilter | None
     policy: Policy
@@ -77,12 +77,12 @@ class SubscriptionIntake:
         drop_reports: DropReports,
         public_conditions: Mapping[str, Definition],
         answered: deque[int],
-        changes: Changes,
+        changes: PendingChanges,
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
-        validity: Validity,
-        folds: Folds,
+        validity: RetainedService,
+        folds: RuleRunner,
         contexts: ContextSwitching,
         filter_parsing: FilterParsing,
         replays: Replays,
@@ -274,7 +274,9 @@ class SubscriptionIntake:
         elif initial is not None:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
-        del subscriptions.held[frame.number]  # last, because `Changes.create` reads the filter's size from this entry
+        del subscriptions.held[
+            frame.number
+        ]  # last, because `PendingChanges.create` reads the filter's size from this entry
 
     def _is_matched(self, session: Session, number: int) -> bool:
         """Return whether the matchers have an open subscription's current filter."""

@@ -47,7 +47,7 @@ class EpochSeen(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class ViewChanges:
+class ClusterChange:
     """One resize or recovery of the cluster, with its start and end time.
 
     It consists of consecutive changes of the membership view.
@@ -98,13 +98,13 @@ def from_us(micros: int) -> datetime:
 
 def transitions(
     seen: Sequence[EpochSeen], margin_s: float, operations: Sequence[tuple[str, Sequence[int]]] | None = None
-) -> list[ViewChanges]:
+) -> list[ClusterChange]:
     """Reconstruct the cluster's resizes from the membership changes seen in the log, in time order.
 
     `operations` lists each scaling operation's name and epochs. Epochs that are not listed are grouped by time.
     """
     names = {epoch: place for place, (_, epochs) in enumerate(operations or ()) for epoch in epochs}
-    found: list[ViewChanges] = []
+    found: list[ClusterChange] = []
     group: int | None = None
     last_release = seen[0].last if seen else None
     for before, now in itertools.pairwise(seen):
@@ -114,12 +114,12 @@ def transitions(
         close = bool(found) and (now.first - found[-1].end).total_seconds() < margin_s
         if found and own == group and (own is not None or close):
             past = found.pop()
-            step = ViewChanges(past.number, past.label, past.first_epoch, now.epoch, past.start, max(past.end, end))
+            step = ClusterChange(past.number, past.label, past.first_epoch, now.epoch, past.start, max(past.end, end))
         else:
             label = f"view {before.epoch} to {now.epoch}" if own is None else (operations or ())[own][0]
-            step = ViewChanges(len(found) + 1, label, before.epoch, now.epoch, now.first, end)
+            step = ClusterChange(len(found) + 1, label, before.epoch, now.epoch, now.first, end)
         if own is None:
-            step = ViewChanges(
+            step = ClusterChange(
                 step.number,
                 f"view {step.first_epoch} to {now.epoch}",
                 step.first_epoch,
@@ -133,7 +133,9 @@ def transitions(
     return found
 
 
-def phases(changes: Sequence[ViewChanges], margin_s: float) -> list[tuple[int, str, int, int, str, datetime, datetime]]:
+def phases(
+    changes: Sequence[ClusterChange], margin_s: float
+) -> list[tuple[int, str, int, int, str, datetime, datetime]]:
     """Return the time spans before, during and after each resize, as rows of SPAN_COLUMNS. Ends are exclusive."""
     margin, around = timedelta(seconds=margin_s), timedelta(seconds=AROUND_S)
     rows = []

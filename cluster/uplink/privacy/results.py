@@ -26,8 +26,8 @@ from cluster.language.tree import And, Not, Tree, all_of
 from cluster.messages import Definition
 from cluster.rules.keys import PublisherKey
 from cluster.rules.needs import key_needs, value_needs
-from cluster.rules.parsed import Query
-from cluster.rules.parser import parse_query
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.parser import parse_rule
 from cluster.uplink.privacy.copies import TOPIC, is_named_by_data
 from cluster.uplink.privacy.names import Names, value_path
 from cluster.uplink.privacy.settings import PrivacySettings
@@ -157,7 +157,7 @@ def _input_refusal(definition: Definition, hiding: Hiding, *, is_report: bool) -
     return ""
 
 
-def _key_refusal(query: Query, hiding: Hiding, *, is_report: bool) -> str:
+def _key_refusal(query: ParsedRule, hiding: Hiding, *, is_report: bool) -> str:
     """Return a reason if a rule's `per` may reveal a hidden publisher or topic, or else ""."""
     is_per_publisher = query.per is not None and PublisherKey() in query.per.parts
     if is_per_publisher and hiding.hides_publisher:
@@ -170,7 +170,9 @@ def _key_refusal(query: Query, hiding: Hiding, *, is_report: bool) -> str:
     return ""
 
 
-def _attribute_refusal(definition: Definition, query: Query, hiding: Hiding, *, is_report: bool, is_alone: bool) -> str:
+def _attribute_refusal(
+    definition: Definition, query: ParsedRule, hiding: Hiding, *, is_report: bool, is_alone: bool
+) -> str:
     """Return why a rule's results must stay private, or "": it uses a hidden attribute, or reports a rounded one.
 
     Args:
@@ -196,10 +198,10 @@ def _attribute_refusal(definition: Definition, query: Query, hiding: Hiding, *, 
     return ""
 
 
-def _reported(query: Query, coarsened: Names) -> set[str]:
+def _reported(query: ParsedRule, coarsened: Names) -> set[str]:
     """Return the attributes whose values a rule repeats in `per` or `show` under names that are not coarsened."""
     shown = tuple(one for one in query.show or () if one.name not in coarsened)
-    return {*key_needs(query), *value_needs(Query(rule="show", show=shown))}
+    return {*key_needs(query), *value_needs(ParsedRule(rule="show", show=shown))}
 
 
 def _paths(attribute: str, definition: Definition) -> list[str] | None:
@@ -226,8 +228,8 @@ def computed_of(definitions: tuple[Definition, ...], coarsened: Names) -> Comput
     )
 
 
-def query_of(definition: Definition) -> Query:
-    return parse_query(definition.rule, WIDEST_LIMITS)
+def query_of(definition: Definition) -> ParsedRule:
+    return parse_rule(definition.rule, WIDEST_LIMITS)
 
 
 def _sources(name: str, definitions: Mapping[str, Definition]) -> Iterator[str]:

@@ -22,7 +22,7 @@ from actors.cli import main
 from actors.commands.broker import started_file
 from actors.edge.broker import single_process_broker
 from actors.edge.settings import load_edge_settings
-from actors.edge.site import Site
+from actors.edge.site import LocalUplink
 from actors.lifecycle import reloading as module
 from actors.sinks.supervisor import running_sinks
 from actors.startup.local_ray import UnsuitableRay
@@ -70,7 +70,7 @@ async def kittiwake(*words, code=0):
 async def serving(path, **sections):
     """Run a broker as `kittiwake edge` does, but without its uplink."""
     write(path, **sections)
-    site = Site(load_config(path), load_edge_settings(str(path)), str(path))
+    site = LocalUplink(load_config(path), load_edge_settings(str(path)), str(path))
     with module.ignoring_hangups():
         async with (
             single_process_broker(site.config) as broker,

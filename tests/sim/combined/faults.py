@@ -21,7 +21,7 @@ TYPICAL_WRITES = {
     **dict.fromkeys(("unsubscribe", "clean-start"), (journal.EndSession, journal.RemoveSubscription)),
     "subscriber-role": (journal.SaveSubscription,),
     "wills": (journal.SaveSession,),
-    "retained": (journal.SaveValid,),
+    "retained": (journal.SaveRetained,),
     "move": (journal.SaveMark, journal.EndSession),
 }
 """The writes that a fault causes. Its ambush usually waits for these, and otherwise for any four kinds."""

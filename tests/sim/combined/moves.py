@@ -64,7 +64,7 @@ class Moves:
             self.run.note(f"{[one.client_id for one in chosen]} move from {giver} to {taker}")
             self._aim(giver, taker)
             moves.move(chosen, taker.slot, "" if "shared-port" in self.run.features else f"in-process:{taker.slot}")
-            self.network.feed(giver, m.Drained())
+            self.network.feed(giver, m.RoundEnded())
 
     def _aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now

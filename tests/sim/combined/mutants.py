@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from cluster import messages
 from cluster.connection_point.delivery.queue.chunk import joined
 from cluster.connection_point.durable import NotifyBatch
-from cluster.connection_point.journal import RemoveFold, RemoveValid
+from cluster.connection_point.journal import RemoveRetained, RemoveRule
 from cluster.language.normal import OneOf
 from cluster.wire.frames import LeaseRenewed
 from cluster.wire.split import is_split, publications_of
@@ -91,11 +91,11 @@ MUTANTS = {
     "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake.deliver", _without_gate),
     "end-reported-early": passes(messages.DurableEnded),
     "users-in-force-early": _users_in_force_early,
-    "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveFold}),
+    "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveRule}),
     "gate-holds-everything": changed(".state.output_gate.PASSES", lambda old: old - {messages.Publications}),
     "will-deleted-early": before(
         ".mqtt.mqtt_sessions.MqttSessions._publish",
-        lambda self, about, _: self._journal.write(RemoveValid(*about[:2], -about[2])),
+        lambda self, about, _: self._journal.write(RemoveRetained(*about[:2], -about[2])),
     ),
     "older-values-follow": returns(".valid.in_flight.RecentValues.add", {}),
     "qos0-redelivered": changed("mqtt.delivering.REDELIVERED", lambda _: 0),

@@ -8,7 +8,7 @@ from cluster import messages as m
 from cluster.coordinator.lease import RENEW_MS
 from cluster.coordinator.machine import Coordinator
 from cluster.membership.fence import Fence
-from cluster.membership.member import Role, make_machine
+from cluster.membership.member import SliceMember, make_machine
 from tests.sim.client import require
 
 OVERDUE_MS = 250
@@ -35,7 +35,7 @@ class Process:
 
     def feed(self, event):
         if self.is_alive:
-            self.is_touched = type(event) is not m.Drained
+            self.is_touched = type(event) is not m.RoundEnded
             self.perform(self.handler.handle(event))
             self.site.wake()
 
@@ -90,7 +90,7 @@ class Slice(Process):
         super().__init__(site, peer, incarnation, machine)
         address = f"slot:{peer.slot}" if peer.layer == m.CONNECTION_POINT else ""
         join = m.Join(incarnation, machine.name, 0, address, 0)
-        self.handler = Role(peer, join, make_machine(peer, incarnation, site.config), site.config)
+        self.handler = SliceMember(peer, join, make_machine(peer, incarnation, site.config), site.config)
         self.fence, self.is_ready = None, False
         if peer.layer == m.CONNECTION_POINT:
             self.handler = self.fence = Fence(self.handler, site.config)

@@ -217,7 +217,7 @@ class Site:
             process.see_flushed()
             if process.is_touched and process.is_alive:
                 is_busy = True
-                process.feed(m.Drained())
+                process.feed(m.RoundEnded())
             if process.writes and process.is_alive and self.reaches_store(process.machine):
                 is_busy = True
                 if rng.random() < 0.3:

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from actors.cli import main
 from actors.edge.broker import single_process_broker
 from actors.edge.settings import load_edge_settings
-from actors.edge.site import Site
+from actors.edge.site import LocalUplink
 from cluster.config import load_config
 from tests.support.sinks import running
 from tests.support.waiting import deadline
@@ -45,7 +45,7 @@ def write(folder, **keys):
 
 @contextlib.asynccontextmanager
 async def edge(path, lines=None):
-    site = Site(load_config(path), load_edge_settings(path), path)
+    site = LocalUplink(load_config(path), load_edge_settings(path), path)
     report = ([] if lines is None else lines).append
     async with single_process_broker(site.config, more_series=site.series) as broker, site.running(report):
         yield broker

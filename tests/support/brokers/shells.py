@@ -22,18 +22,18 @@ from actors.startup.run_files import RunFile
 from actors.storage.store import CoordinatorStore
 from cluster.config import ClientPort, Config, Layers, Timing
 from cluster.coordinator.machine import Coordinator
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
     Connect,
     Died,
-    Drained,
     Event,
     Instruction,
     LaneUp,
     Member,
     Peer,
+    RoundEnded,
     SpawnFailed,
     Tick,
 )
@@ -53,7 +53,7 @@ class Sockets:
         self.coordinator = Coordinator(config)
         self.store = CoordinatorStore(directory / "coordinator.db")
         self.shells: dict[Peer, Shell] = {}
-        self.roles: dict[Peer, Role] = {}
+        self.roles: dict[Peer, SliceMember] = {}
         self.doors: list[str] = []
         self.failures: list[BaseException] = []
         self.broken: set[Peer] = set()
@@ -189,7 +189,7 @@ class Script:
         self.events: list[Event] = []
 
     def handle(self, event: Event) -> list[Instruction]:
-        if not isinstance(event, Tick | Drained):
+        if not isinstance(event, Tick | RoundEnded):
             self.events.append(event)
         return []
 

@@ -22,13 +22,13 @@ from cluster.messages import (
     ClientConnected,
     CloseClient,
     Deliver,
-    Drained,
     Event,
     Instruction,
     Member,
     Message,
     Peer,
     Received,
+    RoundEnded,
     Send,
     SendClient,
     Serve,
@@ -150,7 +150,7 @@ class Edge:
 
     def drain(self) -> None:
         """Signal that all pending input has been passed to the connection point."""
-        self.feed(Drained())
+        self.feed(RoundEnded())
 
     def pass_ms(self, milliseconds: int) -> None:
         """Advance time in a single step."""

@@ -14,11 +14,11 @@ from cluster.messages import (
     Acknowledge,
     Deliver,
     Delivered,
-    Drained,
     Message,
     Peer,
     Received,
     Result,
+    RoundEnded,
     Run,
     Send,
     client_key,
@@ -93,7 +93,7 @@ class Bench:
 
     def handed(self) -> list[tuple[int, int, str, int, tuple[int, ...], bytes]]:
         """Return (connection point, session, publisher, sequence, numbers, payload) of all notifications so far."""
-        self.feed(Drained())
+        self.feed(RoundEnded())
         out = []
         kept = []
         for peer, message in self.sent:
@@ -115,7 +115,7 @@ class Bench:
 
     def acknowledged(self) -> list[tuple[int, int, list[tuple[int, str]]]]:
         """End the round and return its acknowledgements in order, as (client, highest sequence, rejections)."""
-        self.feed(Drained())
+        self.feed(RoundEnded())
         out = []
         for peer, message in self.sent:
             if isinstance(message, Acknowledge):

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from cluster.rules.parser import parse_query
-from cluster.rules.rows import Arrival, RuleResult
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.running import RunningRule
 
 SECOND = 1_000_000
 
@@ -22,19 +22,19 @@ def play(
 
     The state is saved and restored at random points.
     """
-    query = parse_query(text)
-    fold = Fold(query, 0)
+    query = parse_rule(text)
+    fold = RunningRule(query, 0)
     told = []
     for number, (time, attributes) in enumerate(readings):
         now_us = max(time * SECOND, fold.clock_us)
         publisher = str(attributes.get("publisher", "p"))
-        arrival = Arrival(publisher, 1, number, time * SECOND, msgspec.msgpack.encode(attributes))
+        arrival = RuleInput(publisher, 1, number, time * SECOND, msgspec.msgpack.encode(attributes))
         told += fold.take(arrival, attributes, now_us)
         if rng.random() < 0.5:
             told += fold.advance((time - rng.randrange(late + 1)) * SECOND)
         if rng.random() < 0.1:
             state = fold.encoded()
-            fold = Fold(query, 0)
+            fold = RunningRule(query, 0)
             fold.restore(state)
     return told + fold.advance(10_000 * SECOND)
 

@@ -9,10 +9,10 @@ import msgspec
 
 from cluster.language import parse
 from cluster.rules.keys import key_values
-from cluster.rules.parsed import Query
-from cluster.rules.parser import parse_query
-from cluster.rules.rows import Arrival, FoldLimits, RuleResult
-from cluster.rules.running import Fold
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.parser import parse_rule
+from cluster.rules.rows import RuleInput, RuleLimits, RuleResult
+from cluster.rules.running import RunningRule
 
 SECOND = 1_000_000
 GRACE = 2 * SECOND
@@ -20,28 +20,28 @@ GRACE = 2 * SECOND
 Reading = tuple[float, Mapping[str, Any]]
 
 
-def arrival_of(number: int, time: float, attributes: Mapping[str, Any]) -> Arrival:
+def arrival_of(number: int, time: float, attributes: Mapping[str, Any]) -> RuleInput:
     """Build an Arrival with sequence `number`. The `publisher` attribute names its publisher (default "p")."""
     publisher = str(attributes.get("publisher", "p"))
-    return Arrival(publisher, 1, number, round(time * SECOND), msgspec.msgpack.encode(attributes))
+    return RuleInput(publisher, 1, number, round(time * SECOND), msgspec.msgpack.encode(attributes))
 
 
 def play(
-    query: Query | str,
+    query: ParsedRule | str,
     readings: Iterable[Reading],
     *,
     until: float = 10**6,
     filter: str = "true",
-    limits: FoldLimits | None = None,
+    limits: RuleLimits | None = None,
 ) -> list[RuleResult]:
     """Feed (time in seconds, attributes) readings to a fold, advance its clock, and return the rule's results.
 
     The state is serialised and restored between readings, as if the connection point had restarted.
     """
     if isinstance(query, str):
-        query = parse_query(query)
+        query = parse_rule(query)
     matches = parse(filter).matches
-    fold = Fold(query, 0, limits)
+    fold = RunningRule(query, 0, limits)
     told = []
     for number, (time, attributes) in enumerate(readings):
         if not matches(attributes):
@@ -50,7 +50,7 @@ def play(
         told += fold.advance(now_us - GRACE)
         told += fold.take(arrival_of(number, time, attributes), dict(attributes), now_us)
         state = fold.encoded()
-        fold = Fold(query, 0, limits)
+        fold = RunningRule(query, 0, limits)
         fold.restore(state)
         assert fold.encoded() == state
     told += fold.advance(round(until * SECOND))

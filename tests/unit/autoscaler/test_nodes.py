@@ -10,7 +10,7 @@ from autoscaler.decider import Decider
 from autoscaler.decision import Decision
 from autoscaler.explain import document, nodes_document, text_of
 from autoscaler.inputs.signals import NodeSignals
-from autoscaler.nodes import RAY_TIMEOUT_S, Demand, Fleet, FleetNode, NodePlanner, Reclaim, Release
+from autoscaler.nodes import RAY_TIMEOUT_S, Demand, Fleet, FleetNode, NodePlanner, Reclaim, ReleaseNode
 from tests.support.autoscaling import Foreseeing, Unknowing, layer, policy, seen
 
 WINDOW_S = 20
@@ -90,7 +90,7 @@ class Cloud:
             match one:
                 case Demand():
                     self.demand = one
-                case Release(name):
+                case ReleaseNode(name):
                     self.change(name, drain="draining", released=True)
                 case Reclaim(name):
                     self.change(name, drain="", released=False)
@@ -115,10 +115,10 @@ def test_a_node_is_requested_first_and_the_layer_grows_when_the_node_is_there(re
 
 def test_a_node_is_drained_after_the_window_and_the_request_is_lowered():
     cloud = Cloud().run(30, load=2).run(WINDOW_S - 2, load=0.4)
-    assert (cloud.matchers, cloud.of(Release)) == (1, [])
+    assert (cloud.matchers, cloud.of(ReleaseNode)) == (1, [])
     assert "is not needed, and stays for another" in cloud.explained()
     cloud.run(20)
-    assert (len(cloud.nodes), cloud.of(Release)) == (1, [Release("n1")])
+    assert (len(cloud.nodes), cloud.of(ReleaseNode)) == (1, [ReleaseNode("n1")])
     assert Demand(1, ("n1",)) in cloud.instructions
 
 
@@ -140,7 +140,7 @@ def test_busy_cores_request_no_node_for_growth_that_the_policy_would_not_make(li
 @pytest.mark.full
 def test_with_a_store_any_one_node_can_be_lost():
     cloud = Cloud(reserve=True).run(200)
-    assert (len(cloud.nodes), cloud.of(Release)) == (2, [])
+    assert (len(cloud.nodes), cloud.of(ReleaseNode)) == (2, [])
     del cloud.nodes["n1"]
     cloud.run(20)
     assert list(cloud.nodes) == ["n2", "n3"]
@@ -163,7 +163,7 @@ def test_growth_does_not_use_up_the_reserve():
 def test_no_node_is_released_if_fewer_nodes_would_need_more_spares_than_fit():
     cloud = Cloud(nodes=2)
     cloud.spares = {1: 3, 2: 0}.get
-    assert cloud.run(100).of(Release) == []
+    assert cloud.run(100).of(ReleaseNode) == []
     assert "9 are needed (5 running + 3 spare + 1 to grow)" in cloud.explained()
 
 
@@ -178,7 +178,7 @@ def test_a_node_that_ray_never_adds_is_reported_and_stays_requested():
 @pytest.mark.full
 def test_a_node_that_ray_never_removes_returns_to_service_and_is_not_drained_again():
     cloud = Cloud(nodes=2, fewest=2).run(RAY_TIMEOUT_S + 5 * WINDOW_S)
-    assert (cloud.of(Release), cloud.of(Reclaim)) == ([Release("n1")], [Reclaim("n1")])
+    assert (cloud.of(ReleaseNode), cloud.of(Reclaim)) == ([ReleaseNode("n1")], [Reclaim("n1")])
     assert "Ray did not shrink below 2 nodes" in cloud.explained()
 
 
@@ -198,14 +198,14 @@ def test_the_head_and_nodes_with_other_programs_are_never_drained():
     cloud = Cloud(nodes=3)
     cloud.change("n1", pinned=True)
     cloud.change("n2", foreign=1)
-    assert cloud.run(200).of(Release) == [Release("n3")]
+    assert cloud.run(200).of(ReleaseNode) == [ReleaseNode("n3")]
 
 
 def test_the_coordinators_node_is_drained_last():
     cloud = Cloud(nodes=2)
     cloud.change("n1", coordinator=True)
     cloud.change("n2", ours=4)
-    assert cloud.run(100).of(Release) == [Release("n2")]
+    assert cloud.run(100).of(ReleaseNode) == [ReleaseNode("n2")]
 
 
 def test_an_advising_autoscaler_asks_ray_for_nothing():
@@ -217,7 +217,7 @@ def test_an_advising_autoscaler_asks_ray_for_nothing():
 
 def test_no_node_is_drained_in_an_excluded_period():
     cloud = Cloud(nodes=2, excluded_periods=["Thu 00:00-01:00"]).run(100)
-    assert cloud.of(Release) == []
+    assert cloud.of(ReleaseNode) == []
     assert "excluded period Thu" in cloud.explained()
 
 
@@ -237,4 +237,4 @@ def test_the_load_of_a_pods_host_is_compared_with_the_cores_of_that_host():
     planner = NodePlanner(reserve=False, window_s=0, settle_s=0)
     fleet = Fleet(tuple(FleetNode(id=name, name=name, capacity=10) for name in "ab"), 5, lambda nodes: 0)
     signals = seen(cores=8, nodes=tuple(NodeSignals(host=name, cores=32, busy=3) for name in "ab"))
-    assert Release("a") in planner.tick(0, signals, fleet, Decision(at_s=0, epoch=1), acting=True)
+    assert ReleaseNode("a") in planner.tick(0, signals, fleet, Decision(at_s=0, epoch=1), acting=True)

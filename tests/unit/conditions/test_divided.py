@@ -19,8 +19,8 @@ from cluster.coordinator.divisions import next_division, parts_after
 from cluster.messages import CONNECTION_POINT, Definition, Peer
 from cluster.messages.conditions import Part, PartReport
 from cluster.rules.keys import ALL_BUCKETS, BUCKETS, bucket_bit, key_of_values
-from cluster.rules.parser import parse_query
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.running import RunningRule
 from cluster.testing import LocalCluster, local_cluster
 from tests.support.cluster.faults import (
     gauge,
@@ -348,12 +348,12 @@ def test_proposals_even_out_any_sequence_of_sizes():
 def test_the_parts_of_a_rule_give_the_results_of_the_whole(rule, is_forwarded):
     def results(cut):
         rng, start_s, found = random.Random(2), 1_600_000_000, []
-        folds = [Fold(parse_query(rule), start_s * SECOND)]
+        folds = [RunningRule(parse_rule(rule), start_s * SECOND)]
         for number in range(60):
             now_s = start_s + number / 2
             if number == cut:
                 state, size = folds[0].divide(ALL_BUCKETS // 3, 0), folds[0].size
-                folds.append(Fold(parse_query(rule), 0))
+                folds.append(RunningRule(parse_rule(rule), 0))
                 folds[1].restore(state)
                 folds[1].buckets = ALL_BUCKETS // 3
                 assert folds[1].size > size / 8

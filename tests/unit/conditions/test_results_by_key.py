@@ -13,7 +13,7 @@ from cluster.language import FilterLimits
 from cluster.messages import Definition, OperatorRequest
 from cluster.mqtt.packets import PublishPacket, SubackPacket
 from cluster.rules.keys import key_values
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from cluster.testing import LocalCluster
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.users.permission import Permission, role_warnings
@@ -227,7 +227,7 @@ def test_a_granted_result_has_no_reading_behind_it_that_the_role_may_not_see():
         for _ in range(20):
             values = {name: rng.choice((1, 1.0, 2, True, None, "xx", "xxx")) for name in ("a", "b", "key", "what")}
             reading = {name: value for name, value in values.items() if rng.random() < 0.9}
-            query = parse_query(rule, limits.filters)
+            query = parse_rule(rule, limits.filters)
             if (key := query.per.key(reading, "p")) is None:
                 continue
             behind.setdefault(key, []).append(pack(reading))

@@ -11,8 +11,8 @@ from cluster.coordinator.retirements import ASK_AGAIN_MS, Retirements
 from cluster.errors import RefusedError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.messages.conditions import DeviceRetired
-from cluster.rules.parser import parse_query
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.running import RunningRule
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import QUICK
 from tests.support.conversation import conversation
@@ -38,7 +38,7 @@ from tests.unit.conditions.permissions_support import as_user, users
     ],
 )
 def test_a_rule_goes_on_without_the_retired_device(rule, expected):
-    fold = Fold(parse_query(rule), 0)
+    fold = RunningRule(parse_rule(rule), 0)
     for number, (name, x) in enumerate([("A", 9), ("B", 7)]):
         reading = {"site": 1, "k": name, "x": x, "t": 1}
         fold.take(arrival_of(number, 1, reading), reading, SECOND)

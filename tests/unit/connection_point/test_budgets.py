@@ -59,8 +59,10 @@ async def test_the_alarms_of_a_fleet_fit_the_defaults():
 @simulated
 async def test_the_timers_of_a_fleet_fire_in_batches_and_no_result_is_dropped(monkeypatch, policy):
     monkeypatch.setattr(runner, "TIMERS_PER_TICK", 10)
-    sizes, push = [], runner.Folds.push
-    monkeypatch.setattr(runner.Folds, "push", lambda *args, **more: (sizes.append(len(args[3])), push(*args, **more)))
+    sizes, push = [], runner.RuleRunner.push
+    monkeypatch.setattr(
+        runner.RuleRunner, "push", lambda *args, **more: (sizes.append(len(args[3])), push(*args, **more))
+    )
     config = Config(flow=Flow(queue_messages=4), folding=FoldingSettings(grace_ms=1))
     async with LocalCluster(config=config) as cluster, cluster.connect(receive_window=1) as client:
         alarms = await client.subscribe("exists n then silent 50ms per n", policy=policy)

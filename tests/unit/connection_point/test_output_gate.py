@@ -84,7 +84,7 @@ class Broker(Fleet):
 def test_the_writes_that_close_the_gate():
     """A new frequent write belongs in UNGATED, with its reason. Any other belongs here."""
     closing = {one.__name__ for one in set(get_args(journal.Write)) - journal.UNGATED}
-    assert closing == {"EndSession", "SaveSubscription", "RemoveSubscription", "RemoveFold"}
+    assert closing == {"EndSession", "SaveSubscription", "RemoveSubscription", "RemoveRule"}
 
 
 def test_output_waits_in_order_for_its_own_batch_and_repetitions_are_held_once():

@@ -25,7 +25,6 @@ from cluster.messages import (
     Commit,
     Deliver,
     Delivered,
-    Drained,
     Flush,
     Message,
     Peer,
@@ -35,6 +34,7 @@ from cluster.messages import (
     Received,
     Recover,
     Renew,
+    RoundEnded,
     SubscriptionChange,
 )
 from cluster.view.routing import access_point_of
@@ -627,7 +627,7 @@ def test_sending_many_subscriptions_again_goes_on_by_itself(
         sent += changes
         if answered_early:
             answer(edge, *changes)
-        out = edge.feed(Drained())
+        out = edge.feed(RoundEnded())
     sent += [change.change for _, some in changes_of(edge) for change in some]
     assert len(set(sent)) == len(sent) == 21
     answer(edge, *sent)

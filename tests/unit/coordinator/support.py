@@ -8,7 +8,7 @@ from cluster.config import Config, Layers
 from cluster.coordinator.arrivals import expected_slots
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -82,9 +82,9 @@ class Recorder:
         return {"events": len(self.events)}
 
 
-def role_in(before: View, peer: Peer) -> Role:
+def role_in(before: View, peer: Peer) -> SliceMember:
     """Return a role that serves a view with all its lanes up."""
-    role = Role(peer, Join(1, "host", 1, "", 9), Recorder(), CONFIG)
+    role = SliceMember(peer, Join(1, "host", 1, "", 9), Recorder(), CONFIG)
     role.handle(LaneUp(COORDINATOR_PEER))
     for one in role.handle(Received(COORDINATOR_PEER, before.install())):
         if isinstance(one, Connect):

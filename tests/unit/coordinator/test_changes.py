@@ -18,7 +18,7 @@ from cluster.messages import (
     ClientsMoved,
     Commit,
     Disconnect,
-    Drain,
+    DisconnectClients,
     Emptied,
     EpochDone,
     Failed,
@@ -246,9 +246,9 @@ def one_leaves() -> tuple[Control, Peer]:
 def test_clients_that_do_not_move_are_disconnected_in_the_end() -> None:
     control, last = one_leaves()
     control.pass_ms(5_000)
-    assert control.sent(Drain) == []
+    assert control.sent(DisconnectClients) == []
     control.pass_ms(50)
-    assert control.sent(Drain) == [last]
+    assert control.sent(DisconnectClients) == [last]
     control.settle()
     assert control.slots(CONNECTION_POINT) == [0]
 
@@ -261,9 +261,9 @@ def test_as_long_as_clients_move_the_others_have_time() -> None:
     control.settle()
     control.take()
     control.pass_ms(4_950)
-    assert control.sent(Drain) == []
+    assert control.sent(DisconnectClients) == []
     control.pass_ms(100)
-    assert control.sent(Drain) == [last]
+    assert control.sent(DisconnectClients) == [last]
 
 
 def test_clients_that_do_not_move_are_disconnected_even_if_another_target_came_meanwhile() -> None:
@@ -276,7 +276,7 @@ def test_clients_that_do_not_move_are_disconnected_even_if_another_target_came_m
     assert control.slots(CONNECTION_POINT) == [0, 1]
     control.take()
     control.pass_ms(5_050)
-    assert control.sent(Drain) == [last]
+    assert control.sent(DisconnectClients) == [last]
 
 
 def test_a_target_that_takes_a_leaver_back_lets_its_clients_in_again() -> None:

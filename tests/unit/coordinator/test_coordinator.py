@@ -10,7 +10,7 @@ import pytest
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
 from cluster.coordinator.stored_state import StoredState, decode_state
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -19,7 +19,7 @@ from cluster.messages import (
     MATCHER,
     Connect,
     Disconnect,
-    Drain,
+    DisconnectClients,
     Emptied,
     EpochDone,
     Failed,
@@ -265,7 +265,7 @@ def test_other_names_are_other_clients() -> None:
 
 def test_stopping_says_goodbye_to_clients_first() -> None:
     machine = serving()
-    assert machine.stop() == [Send(Peer(CONNECTION_POINT, slot), Drain()) for slot in (0, 1)]
+    assert machine.stop() == [Send(Peer(CONNECTION_POINT, slot), DisconnectClients()) for slot in (0, 1)]
     assert machine.status()["state"] == "stopping"
 
 
@@ -284,7 +284,7 @@ def test_answers_that_nothing_waits_for_change_nothing() -> None:
 def test_a_role_joins_connects_installs_and_reports() -> None:
     machine = Recorder()
     own = join(Peer(ACCESS_POINT, 0))
-    role = Role(Peer(ACCESS_POINT, 0), own, machine, CONFIG)
+    role = SliceMember(Peer(ACCESS_POINT, 0), own, machine, CONFIG)
     assert role.handle(Tick(0)) == [], "nothing to report before it has joined"
     assert role.handle(LaneUp(COORDINATOR_PEER)) == [Send(COORDINATOR_PEER, own)]
     assert role.handle(LaneUp(COORDINATOR_PEER)) == [Send(COORDINATOR_PEER, own)], "it may be another life of it"
@@ -317,7 +317,7 @@ def _install(machine: Coordinator) -> list[Any]:
     ],
 )
 def test_each_layer_dials_the_next(layer: str, dials: list[str]) -> None:
-    role = Role(Peer(layer, 0), join(Peer(layer, 0)), Recorder(), CONFIG)
+    role = SliceMember(Peer(layer, 0), join(Peer(layer, 0)), Recorder(), CONFIG)
     role.handle(LaneUp(COORDINATOR_PEER))
     install = next(one.message for one in _install(started()))
     out = role.handle(Received(COORDINATOR_PEER, install))

@@ -13,7 +13,6 @@ from cluster.messages import (
     Begin,
     Deliver,
     Delivered,
-    Drained,
     Instruction,
     Message,
     Peer,
@@ -21,6 +20,7 @@ from cluster.messages import (
     PublisherStates,
     Received,
     Result,
+    RoundEnded,
     Run,
     Send,
     StreamEnd,
@@ -73,7 +73,7 @@ class Bench:
         return self._taken(self.machine.handle(Received(peer, message)))
 
     def drain(self) -> list[Instruction]:
-        return self._taken(self.machine.handle(Drained()))
+        return self._taken(self.machine.handle(RoundEnded()))
 
     def _taken(self, out: list[Instruction]) -> list[Instruction]:
         rest = []

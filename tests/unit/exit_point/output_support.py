@@ -15,13 +15,13 @@ from cluster.messages import (
     MATCHER,
     Acknowledge,
     AppendOutput,
-    Drained,
     Instruction,
     Message,
     OutputMarks,
     Peer,
     Received,
     Result,
+    RoundEnded,
     Run,
     Send,
     client_key,
@@ -63,7 +63,7 @@ class Bench:
         return [one.message for one in self.asked if isinstance(one, Send) and isinstance(one.message, kind)]
 
     def acknowledged(self) -> list[Any]:
-        self.feed(Drained())
+        self.feed(RoundEnded())
         return [one for message in self.sent(Acknowledge) for one in message.acknowledgements]
 
 

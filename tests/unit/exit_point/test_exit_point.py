@@ -11,12 +11,12 @@ from cluster.messages import (
     COORDINATOR_PEER,
     EXIT_POINT,
     MATCHER,
-    Drained,
     Heartbeat,
     LaneUp,
     Peer,
     Received,
     Result,
+    RoundEnded,
     Tick,
     client_key,
 )
@@ -267,8 +267,8 @@ def test_any_interleaving_of_two_ways_delivers_each_once_and_in_order(seed: int)
         matcher, message = lane.pop(0)
         bench.join(message, matcher)
         if rng.random() < 0.3:
-            bench.feed(Drained())
-    bench.feed(Drained())
+            bench.feed(RoundEnded())
+    bench.feed(RoundEnded())
     tokens = bench.tokens()
     rows = bench.handed()
     assert [row[3] for row in rows] == [number for number in range(1, count + 1) if matching[number]]

@@ -13,10 +13,10 @@ from cluster.messages import (
     Acknowledge,
     AppendOutput,
     Deliver,
-    Drained,
     OutputMarks,
     Received,
     Recover,
+    RoundEnded,
     Run,
     client_key,
 )
@@ -106,7 +106,7 @@ def history(seed, *, has_rounds):
             bench.delivered(*tokens, connection_point=slot)
         for slot, token in bench.tokens():
             owed[slot].append(token)
-        bench.feed(Drained())
+        bench.feed(RoundEnded())
         answers = [one for _, one in bench.sent if isinstance(one, Acknowledge)]
         entries = sorted(entry for one in answers for entry in zip(one.acknowledgements, one.outcomes, strict=True))
         for client, upto, _ in bench.acknowledged():

@@ -17,12 +17,12 @@ from cluster.messages import (
     Applied,
     ApplyChanges,
     Batch,
-    Drained,
     Instruction,
     Message,
     Peer,
     Received,
     Result,
+    RoundEnded,
     Run,
     Send,
     SubscriptionChange,
@@ -77,7 +77,7 @@ class Bench:
         return out[:-1]
 
     def drain(self) -> list[Instruction]:
-        return self.machine.handle(Drained())
+        return self.machine.handle(RoundEnded())
 
     def rest(self) -> list[Instruction]:
         """Run the matcher's background work to completion and return the instructions emitted."""

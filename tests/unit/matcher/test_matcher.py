@@ -22,13 +22,13 @@ from cluster.messages import (
     Applied,
     ApplyChanges,
     Batch,
-    Drained,
     Heartbeat,
     LaneUp,
     Member,
     Peer,
     Received,
     Result,
+    RoundEnded,
     Run,
     Send,
     SubscriptionChange,
@@ -292,5 +292,5 @@ def test_a_batch_of_another_view_or_a_stranger_is_a_broken_invariant() -> None:
         bench.match(other)
     with pytest.raises(AssertionError, match="matcher 0 got Heartbeat"):
         bench.machine.handle(Received(ACCESS, Heartbeat({})))
-    for event in (Drained(), Tick(1), LaneUp(ACCESS)):
+    for event in (RoundEnded(), Tick(1), LaneUp(ACCESS)):
         assert bench.machine.handle(event) == []

@@ -20,11 +20,11 @@ from cluster.messages import (
     Batch,
     Changed,
     Deliver,
-    Drained,
     Peer,
     Publications,
     Received,
     Result,
+    RoundEnded,
     Run,
 )
 from cluster.metrics import AUTOSCALER, BY_NAME, DELAY_BUCKETS_MS, METRICS, PIPELINE, SINKS, SLICE_LABELS, Kind
@@ -203,7 +203,7 @@ def test_of_many_runs_another_one_stands_for_the_message_each_time() -> None:
 def test_how_long_subscriptions_take_is_told_by_what_the_machine_has_answered() -> None:
     measures = Measures(CONNECTION_POINT, 1000)
     measures.answered = answered = [SECOND, SECOND - 50_000]
-    measures.took(Drained(), SECOND + 500, 0)
+    measures.took(RoundEnded(), SECOND + 500, 0)
     assert answered, "it is looked at where answers come"
     measures.took(Received(SOMEBODY, Changed([1, 2], 1)), SECOND + 500, 0)
     bounds = tuple(round(1000 * bound) for bound in DELAY_BUCKETS_MS)

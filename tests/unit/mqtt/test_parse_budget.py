@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.config import ClientLimits
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import ClientClosed, ClientConnected
 from cluster.mqtt import subscribing
 from cluster.mqtt.encoding import encode
@@ -29,7 +29,7 @@ KEPT = {"clean_start": False, "properties": Properties(session_expiry_interval=6
 @pytest.fixture
 def reads(monkeypatch):
     """Record how many subscription texts are parsed during each state machine event."""
-    counts, handle, read = [], Role.handle, Mock(wraps=subscribing.read_subscription)
+    counts, handle, read = [], SliceMember.handle, Mock(wraps=subscribing.read_subscription)
 
     def counting(role, event):
         before, out = read.call_count, handle(role, event)
@@ -37,7 +37,7 @@ def reads(monkeypatch):
         return out
 
     monkeypatch.setattr(subscribing, "read_subscription", read)
-    monkeypatch.setattr(Role, "handle", counting)
+    monkeypatch.setattr(SliceMember, "handle", counting)
     return counts
 
 

@@ -8,7 +8,7 @@ import pytest
 from actors.storage.session_store import SessionFiles
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.messages import Drained, JournalRestored, Log, Store, Tick
+from cluster.messages import JournalRestored, Log, RoundEnded, Store, Tick
 from cluster.payloads import sparkplug as decoder
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
@@ -183,7 +183,7 @@ def test_aliases_survive_a_restart(tmp_path):
         point = started(disk)
         for expected in (1, 0):  # a repeated birth is not written again
             client(point.parts.payloads, "edge").attributes("spBv1.0/g/NBIRTH/n", BIRTH)
-            writes = [write for one in point.handle(Drained()) if type(one) is Store for write in one.writes]
+            writes = [write for one in point.handle(RoundEnded()) if type(one) is Store for write in one.writes]
             assert len(writes) == expected
             disk.write(writes)
         point = started(disk)

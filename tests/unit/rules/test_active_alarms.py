@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.rules.rows import FoldLimits
-from cluster.rules.running import Fold
+from cluster.rules.rows import RuleLimits
+from cluster.rules.running import RunningRule
 from cluster.rules.subscription import read_subscription
 from cluster.wire.content import About, Content, content_attributes
 from tests.support.rules.replay import SECOND, arrival_of, changes
@@ -13,7 +13,7 @@ from tests.support.rules.replay import SECOND, arrival_of, changes
 
 def fold_of(text, **limits):
     filter, query = read_subscription(text)
-    fold = Fold(query, 0, FoldLimits(**limits))
+    fold = RunningRule(query, 0, RuleLimits(**limits))
     fold.side_messages.set_filter(filter)
     return fold
 

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from cluster.rules.carrying import CarriedState
-from cluster.rules.parser import parse_query
-from cluster.rules.rows import Arrival
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.rows import RuleInput
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import SECOND
 
 START_S = 1_800_000_000
@@ -41,10 +41,10 @@ def us(seconds):
     ],
 )
 def test_results_after_readings_at_0_and_10_s_and_an_edit_at_60_s(old, new, expected, time):
-    former, fold = (Fold(parse_query(f"{rule} per k{time}"), us(0)) for rule in (old, new))
+    former, fold = (RunningRule(parse_rule(f"{rule} per k{time}"), us(0)) for rule in (old, new))
     for at_s, x in ((0, 20), (10, 9)):
         reading = {"k": 1, "x": x, "t": START_S + at_s}
-        former.take(Arrival("p", 1, at_s + 1, us(at_s), msgspec.msgpack.encode(reading)), reading, us(at_s))
+        former.take(RuleInput("p", 1, at_s + 1, us(at_s), msgspec.msgpack.encode(reading)), reading, us(at_s))
     former.advance(us(60))
     ends, starts = CarriedState(former, fold.query, us(60), None, keeps_history=True).load(
         fold, note="changed", restates=False
@@ -56,7 +56,7 @@ def test_results_after_readings_at_0_and_10_s_and_an_edit_at_60_s(old, new, expe
 
 
 def test_an_expected_device_stays_retired():
-    former, fold = (Fold(parse_query(f"silent {time} expect (1, 2) per k"), us(0)) for time in ("30s", "40s"))
+    former, fold = (RunningRule(parse_rule(f"silent {time} expect (1, 2) per k"), us(0)) for time in ("30s", "40s"))
     former.retire({"k": 1}, us(5))
     CarriedState(former, fold.query, us(10), None, keeps_history=True).load(fold, note="changed", restates=False)
     assert [(one.what, one.at_us) for one in fold.advance(us(200))] == [("silent", us(40))]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cluster.rules.keywords import query_of
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 from tests.support.rules.replay import Reading, changes, given, keys, numbers, play
 
 SCORES = [(0, 5), (1, 3), (2, 9), (3, 7), (4, 4), (6, 8), (12, 6)]
@@ -19,7 +19,7 @@ TRUCK = [(0, 7), (60, 9), (120, 7), (180, 9), (480, 10), (900, 9), (1000, 7), (1
 
 def both(text: str, **keywords: Any) -> str:
     """Assert that the text and the keyword arguments describe the same rule, and return the text."""
-    assert query_of(**keywords) == parse_query(text)
+    assert query_of(**keywords) == parse_rule(text)
     return text
 
 

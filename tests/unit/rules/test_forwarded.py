@@ -7,10 +7,10 @@ import random
 
 import pytest
 
-from cluster.rules.parser import parse_query
-from cluster.rules.records import FoldRecorder
-from cluster.rules.rows import FoldBudget
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecorder
+from cluster.rules.rows import RuleBudget
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import GRACE, SECOND, arrival_of
 
 START = 1_800_000_000
@@ -21,8 +21,8 @@ class Run:
     """A rule that is restored from its records, and from its migrated state, after each input."""
 
     def __init__(self, rule):
-        self.fold = Fold(parse_query(rule), START * SECOND)
-        self.recorder, self.disk = FoldRecorder(self.fold), {}
+        self.fold = RunningRule(parse_rule(rule), START * SECOND)
+        self.recorder, self.disk = RuleRecorder(self.fold), {}
         self.results, self.sequences = [], itertools.count(1)
 
     def _keep(self, results):
@@ -31,8 +31,8 @@ class Run:
         self.disk = {at: one for at, one in self.disk.items() if at[0] not in removed} | {
             one[:2]: one for one in written
         }
-        moved, self.fold = Fold(self.fold.query, 0), Fold(self.fold.query, 0)
-        self.recorder = FoldRecorder(self.fold)
+        moved, self.fold = RunningRule(self.fold.query, 0), RunningRule(self.fold.query, 0)
+        self.recorder = RuleRecorder(self.fold)
         self.recorder.read(sorted(self.disk.values()))
         moved.restore(self.fold.encoded())
         assert moved.encoded() == self.fold.encoded()
@@ -131,8 +131,11 @@ def test_the_results_of_a_condition_count_at_their_arrival():
 
 
 def test_a_retired_key_releases_its_memory():
-    budget = FoldBudget(10, 1 << 20)
-    fold, attributes = Fold(parse_query(WARM), START * SECOND, budget=budget), {"k": "a", "x": 9, "edge.time": START}
+    budget = RuleBudget(10, 1 << 20)
+    fold, attributes = (
+        RunningRule(parse_rule(WARM), START * SECOND, budget=budget),
+        {"k": "a", "x": 9, "edge.time": START},
+    )
     size = budget.size
     fold.take(arrival_of(1, START, attributes), attributes, START * SECOND)
     fold.advance((START + 20) * SECOND)
@@ -222,7 +225,7 @@ def test_a_report_that_stops_waiting_counts_the_missing_gateways():
 def reports_behind_gateways(rule, seed, cut_share):
     """Run a report as a connection point does, with four gateways whose cuts end within 50 s, and with migrations."""
     data, faults = random.Random(seed), random.Random(seed + 1)
-    fold, results = Fold(parse_query(rule), START * SECOND), []
+    fold, results = RunningRule(parse_rule(rule), START * SECOND), []
     outboxes, back = {name: [] for name in "abcd"}, dict.fromkeys("abcd", 0)
     for now in range(START, START + 250):
         for name, outbox in outboxes.items():
@@ -254,7 +257,7 @@ def test_cuts_shorter_than_late_change_no_report(options):
 
 
 def test_an_overtaken_backlog_is_late_also_for_a_key_without_state():
-    fold, results = Fold(parse_query("when x > 8 per k"), START * SECOND), []
+    fold, results = RunningRule(parse_rule("when x > 8 per k"), START * SECOND), []
     for key, taken, x in (("a", 600, 4), ("a", 0, 12), ("a", 10, 4), ("b", 20, 12)):
         attributes = {"k": key, "x": x, "edge.time": START + taken}
         results += fold.take(arrival_of(1, START + 600, attributes), attributes, (START + 600) * SECOND)

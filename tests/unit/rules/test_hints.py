@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.rules.hints import never_true, subscription_hints
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 
 PREVIOUS = "includes the current reading; previous(temp) is the value before it"
 
@@ -28,8 +28,8 @@ PREVIOUS = "includes the current reading; previous(temp) is the value before it"
     ],
 )
 def test_an_expression_that_is_never_true_gets_a_hint(condition, hint) -> None:
-    assert hint in never_true(parse_query(f"when {condition} per k"))
-    assert hint in never_true(parse_query(f"when x > 1 until {condition} per k"))
+    assert hint in never_true(parse_rule(f"when {condition} per k"))
+    assert hint in never_true(parse_rule(f"when x > 1 until {condition} per k"))
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_an_expression_that_is_never_true_gets_a_hint(condition, hint) -> None:
     ],
 )
 def test_an_expression_that_can_be_true_gets_no_hint(condition) -> None:
-    assert never_true(parse_query(f"when {condition} per k")) == ""
+    assert never_true(parse_rule(f"when {condition} per k")) == ""
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from cluster.rules.keys import key_values
-from cluster.rules.parser import parse_query
-from cluster.rules.records import FoldRecorder
-from cluster.rules.rows import Arrival, FoldBudget, FoldLimits
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecorder
+from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import SECOND, changes, keys, play
 
 START_US = 1_767_225_600 * SECOND
@@ -48,13 +48,13 @@ def feed(fold, count, key_count=20, first=0):
         now_us = START_US + number * SECOND
         reading = {"k": f"k{number % key_count}", "id": f"id-{number}", "x": rng.uniform(1, 99), "time": now_us / 1e6}
         payload = bytes(memoryview(msgspec.msgpack.encode(reading)))
-        yield fold.take(Arrival("p", 1, number, now_us, payload), msgspec.msgpack.decode(payload), now_us)
+        yield fold.take(RuleInput("p", 1, number, now_us, payload), msgspec.msgpack.decode(payload), now_us)
 
 
 @pytest.mark.full(after=4)
 @pytest.mark.parametrize("rule", GROWING)
 def test_the_estimate_is_close_to_the_real_memory(rule) -> None:
-    fold = Fold(parse_query(rule), START_US)
+    fold = RunningRule(parse_rule(rule), START_US)
     gc.collect(0)
     tracemalloc.start()
     try:
@@ -68,8 +68,8 @@ def test_the_estimate_is_close_to_the_real_memory(rule) -> None:
 
 @pytest.mark.parametrize("rule", GROWING)
 def test_a_client_stays_within_its_limit_and_is_notified(rule) -> None:
-    budget = FoldBudget(10**6, 60_000)
-    fold = Fold(parse_query(rule), START_US, budget=budget)
+    budget = RuleBudget(10**6, 60_000)
+    fold = RunningRule(parse_rule(rule), START_US, budget=budget)
     notices = []
     for results in feed(fold, 1200):
         assert budget.size <= 60_000
@@ -82,22 +82,22 @@ def test_a_client_stays_within_its_limit_and_is_notified(rule) -> None:
 
 @pytest.mark.parametrize("rule", [GROWING[0], GROWING[2], GROWING[5], GROWING[7], GROWING[9], GROWING[10]])
 def test_state_that_was_reduced_at_the_limit_is_stored_as_it_is(rule) -> None:
-    fold, disk = Fold(parse_query(rule), START_US, budget=FoldBudget(10**6, 60_000)), {}
-    recorder = FoldRecorder(fold)
+    fold, disk = RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 60_000)), {}
+    recorder = RuleRecorder(fold)
     for number, _ in enumerate(feed(fold, 800, key_count=3), 1):
         if number % 40 == 0:
             removed, records = recorder.take()
             disk = {at: one for at, one in disk.items() if at[0] not in removed} | {one[:2]: one for one in records}
-    read = Fold(fold.query, START_US)
-    FoldRecorder(read).read(sorted(disk.values()))
+    read = RunningRule(fold.query, START_US)
+    RuleRecorder(read).read(sorted(disk.values()))
     for row in (*fold.rows.values(), *read.rows.values()):
         row.size = 0
     assert (read.rows, read.waiting()) == (fold.rows, fold.waiting())
 
 
 def test_long_windows_are_summarised_before_any_key_is_lost() -> None:
-    budget = FoldBudget(10**6, 160_000)
-    fold = Fold(parse_query("show count(x), mean(x) within 24h per k"), START_US, budget=budget)
+    budget = RuleBudget(10**6, 160_000)
+    fold = RunningRule(parse_rule("show count(x), mean(x) within 24h per k"), START_US, budget=budget)
     results = [one for results in feed(fold, 6000, key_count=5) for one in results]
     reports = [one for one in results if one.what == "report"]
     assert [one.values["x_count"] for one in reports] == [number // 5 + 1 for number in range(6000)]
@@ -108,54 +108,58 @@ def test_long_windows_are_summarised_before_any_key_is_lost() -> None:
 
 def test_a_summarised_count_window_never_counts_more_than_its_length() -> None:
     readings = [(time, {"x": 1}) for time in range(400)]
-    results = play("when count(x, 300 readings) == 300 per all", readings, limits=FoldLimits(parts=50))
+    results = play("when count(x, 300 readings) == 300 per all", readings, limits=RuleLimits(parts=50))
     assert changes(results) == ["entered 299"]
 
 
 def test_a_key_that_fills_the_memory_loses_only_its_own_state() -> None:
-    fold = Fold(parse_query("when how_many(id) > 10000 or how_many(id) == 3 per k"), 0, budget=FoldBudget(99, 30_000))
+    fold = RunningRule(
+        parse_rule("when how_many(id) > 10000 or how_many(id) == 3 per k"), 0, budget=RuleBudget(99, 30_000)
+    )
     results = []
     for number in range(1500):
         reading = {"k": "quiet" if number % 500 == 499 else "noisy", "id": number}
-        results += fold.take(Arrival("p", 1, number, number, msgspec.msgpack.encode(reading)), reading, number)
+        results += fold.take(RuleInput("p", 1, number, number, msgspec.msgpack.encode(reading)), reading, number)
     by_key = {name: [one.what for one in results if key_values(one.key) == (name,)] for name in ("quiet", "noisy")}
     assert by_key["quiet"] == ["entered"]
     assert by_key["noisy"].count("full") > 2, "each overflow is reported"
 
 
 def test_large_clients_leave_space_for_a_small_one() -> None:
-    point = FoldBudget(10**6, 400_000)
+    point = RuleBudget(10**6, 400_000)
     for rule in ("silent 1d per id", "every 1d latest id", "silent 1d per id"):
-        for _ in feed(Fold(parse_query(rule), START_US, budget=FoldBudget(10**6, 300_000, point)), 700):
+        for _ in feed(RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 300_000, point)), 700):
             pass
-    small = Fold(parse_query("when x > 0 per k"), START_US, budget=FoldBudget(10**6, 300_000, point))
+    small = RunningRule(parse_rule("when x > 0 per k"), START_US, budget=RuleBudget(10**6, 300_000, point))
     assert [one.what for results in feed(small, 1) for one in results] == ["entered"]
     assert point.size <= 400_000
 
 
 @pytest.mark.parametrize("rule", ["when count(x, 150s) > 150 per k", "when x < 0 per k at time late 1m"])
 def test_a_small_client_stays_exact_while_large_ones_are_at_the_limit(rule) -> None:
-    point = FoldBudget(10**6, 12_800_000)
+    point = RuleBudget(10**6, 12_800_000)
     point.add(0, 12_800_000 * 7 // 8)
-    fold = Fold(parse_query(rule), START_US, budget=FoldBudget(10**6, 10**6, point))
+    fold = RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 10**6, point))
     assert [one for results in feed(fold, 400, key_count=1) for one in results] == []
 
 
 def test_many_small_clients_stay_within_the_limit_of_the_connection_point() -> None:
-    point = FoldBudget(10**6, 1_280_000)
+    point = RuleBudget(10**6, 1_280_000)
     point.add(0, 1_280_000 * 7 // 8)
     for _ in range(25):
-        for _ in feed(Fold(parse_query("silent 1d per id"), START_US, budget=FoldBudget(10**6, 10**6, point)), 20):
+        for _ in feed(
+            RunningRule(parse_rule("silent 1d per id"), START_US, budget=RuleBudget(10**6, 10**6, point)), 20
+        ):
             pass
     assert 1_250_000 < point.size < 1_280_000 + 25 * 3000, "a rule without keys is limited when it is opened"
 
 
 @pytest.mark.parametrize(
     ("rule", "limits", "first"),
-    [("silent 1d per id", FoldLimits(keys=5), 5), ("only x < 0 ordered", FoldLimits(parts=5), 5)],
+    [("silent 1d per id", RuleLimits(keys=5), 5), ("only x < 0 ordered", RuleLimits(parts=5), 5)],
 )
 def test_a_lasting_overflow_is_reported_each_minute_with_a_count(rule, limits, first) -> None:
-    fold = Fold(parse_query(rule), START_US, limits)
+    fold = RunningRule(parse_rule(rule), START_US, limits)
     notices = [one for results in feed(fold, 130) for one in results]
     seen = [((one.at_us - START_US) // SECOND, one.values["count"]) for one in notices]
     assert seen == [(first, 1), (first + 60, 60), (first + 120, 60)]
@@ -164,13 +168,13 @@ def test_a_lasting_overflow_is_reported_each_minute_with_a_count(rule, limits, f
 def test_full_is_emitted_again_after_there_was_space() -> None:
     values = [("a", 9), ("b", 9), ("c", 9), ("a", 0), ("b", 9), ("c", 9)]
     readings = [(time, {"k": name, "x": x}) for time, (name, x) in enumerate(values)]
-    results = play("when x > 5 per k", readings, limits=FoldLimits(keys=1))
+    results = play("when x > 5 per k", readings, limits=RuleLimits(keys=1))
     assert changes(results) == ["entered 0", "full 1", "left 3", "entered 4", "full 5"]
 
 
 @pytest.mark.parametrize("rule", ["when how_many(x) > 99 per k", "top 1 by x asc within 1h per k"])
 def test_too_many_parts_in_one_key_do_not_end_the_rule(rule) -> None:
-    results = play(rule, [(x, {"k": "a", "x": x}) for x in range(30)], limits=FoldLimits(parts=8), until=30)
+    results = play(rule, [(x, {"k": "a", "x": x}) for x in range(30)], limits=RuleLimits(parts=8), until=30)
     notices = [one for one in results if one.what == "full"]
     assert len(notices) > 2
     assert set(keys(notices)) == {("a",)}
@@ -179,7 +183,7 @@ def test_too_many_parts_in_one_key_do_not_end_the_rule(rule) -> None:
 
 def test_a_last_value_is_forgotten_only_when_space_is_short_and_with_a_notice() -> None:
     readings = [(time, {"k": time, "limit": 8}) for time in range(3)] + [(9 * DAY, {"k": 2, "temp": 30})]
-    results = play("when temp > last(limit) per k", readings, limits=FoldLimits(keys=4))
+    results = play("when temp > last(limit) per k", readings, limits=RuleLimits(keys=4))
     assert [(one.what, key) for one, key in zip(results, keys(results), strict=True)][:2] == [
         ("forgotten", (0,)),
         ("forgotten", (1,)),
@@ -188,29 +192,29 @@ def test_a_last_value_is_forgotten_only_when_space_is_short_and_with_a_notice() 
 
 
 def test_a_key_is_evicted_without_a_notice_once_its_window_is_empty() -> None:
-    fold = Fold(parse_query("show sum(x) within 30d per k"), START_US)
+    fold = RunningRule(parse_rule("show sum(x) within 30d per k"), START_US)
     list(feed(fold, 1))
     assert (fold.advance(START_US + 29 * DAY * SECOND), len(fold.rows)) == ([], 1)
     assert (fold.advance(START_US + 31 * DAY * SECOND), len(fold.rows)) == ([], 0)
 
 
 def test_the_many_small_clients_of_one_user_leave_a_share_to_another_user() -> None:
-    point = FoldBudget(10**6, 1_280_000)
-    fleet = [FoldBudget(10**6, 300_000, point, "fleet") for _ in range(200)]
+    point = RuleBudget(10**6, 1_280_000)
+    fleet = [RuleBudget(10**6, 300_000, point, "fleet") for _ in range(200)]
     for client in fleet:
         if client.has_capacity:
             client.add(1, 10_000)
     assert point.size == 1_280_000
-    other = FoldBudget(10**6, 300_000, point, "ana")
-    fold = Fold(parse_query("when x > 0 per k"), START_US, budget=other)
+    other = RuleBudget(10**6, 300_000, point, "ana")
+    fold = RunningRule(parse_rule("when x > 0 per k"), START_US, budget=other)
     assert [one.what for results in feed(fold, 1) for one in results] == ["entered"]
     other.add(0, 160_000)
     assert (other.has_capacity, other.fill > 1) == (False, True)
 
 
 def test_a_large_client_in_the_reserve_leaves_small_clients_their_eighth():
-    point = FoldBudget(10**6, 1_280_000)
-    alarm, large, other = (FoldBudget(10**6, 10**7, point, user) for user in ("ana", "ana", "ben"))
+    point = RuleBudget(10**6, 1_280_000)
+    alarm, large, other = (RuleBudget(10**6, 10**7, point, user) for user in ("ana", "ana", "ben"))
     alarm.add(1, 1000)
     for client in large, other:
         while client.fill_with(1000) < 1:

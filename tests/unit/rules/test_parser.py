@@ -19,7 +19,7 @@ from cluster.language.text import filter_and_rule
 from cluster.rules import keywords
 from cluster.rules.keywords import query_of
 from cluster.rules.parsed import NEEDED, OPTIONS, RULES
-from cluster.rules.parser import parse_query
+from cluster.rules.parser import parse_rule
 
 
 @pytest.mark.parametrize(
@@ -51,9 +51,9 @@ from cluster.rules.parser import parse_query
     ],
 )
 def test_text_and_back(text: str, canonical: str) -> None:
-    query = parse_query(text)
+    query = parse_rule(text)
     assert query.text == canonical
-    assert parse_query(canonical) == query
+    assert parse_rule(canonical) == query
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_text_and_back(text: str, canonical: str) -> None:
 )
 def test_what_is_wrong_is_told_with_its_place(text: str, position: int, reason: str) -> None:
     with pytest.raises(FilterError) as caught:
-        parse_query(text)
+        parse_rule(text)
     assert reason in caught.value.reason
     assert caught.value.position == position
 
@@ -138,7 +138,7 @@ def test_what_is_wrong_is_told_with_its_place(text: str, position: int, reason: 
 )
 def test_limits(text: str, limit: int) -> None:
     with pytest.raises(FilterError) as caught:
-        parse_query(text)
+        parse_rule(text)
     assert caught.value.limit == limit
 
 
@@ -158,7 +158,7 @@ def test_limits(text: str, limit: int) -> None:
 )
 def test_windows_and_periods_have_one_canonical_text(text, given) -> None:
     assert query_of(**given).text == text
-    assert query_of(**given) == parse_query(text)
+    assert query_of(**given) == parse_rule(text)
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_an_attribute_can_have_the_name_of_a_function_or_an_option(word) -> None
         f"show sum({word}) as {word} every 10s per {word}",
         f"top 3 by {word} desc within 10s distinct {word}",
     ):
-        assert parse_query(text).text == text
+        assert parse_rule(text).text == text
 
 
 def test_keywords_take_what_people_have() -> None:
@@ -240,10 +240,10 @@ def test_then_stands_behind_a_whole_filter(text: str, filter: str, rule: str | N
 
 def test_limits_of_the_filter_hold_for_what_is_behind_it() -> None:
     with pytest.raises(FilterError):
-        parse_query("only a > 1 and b > 1", FilterLimits(predicates=1))
+        parse_rule("only a > 1 and b > 1", FilterLimits(predicates=1))
 
 
 def test_a_name_that_is_too_long_reports_the_limit_as_in_a_filter():
     with pytest.raises(FilterError) as caught:
-        parse_query("when a > 1 per " + "n" * 257)
+        parse_rule("when a > 1 per " + "n" * 257)
     assert (caught.value.position, caught.value.limit) == (15, 256)

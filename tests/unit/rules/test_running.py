@@ -9,9 +9,9 @@ import pytest
 from cluster.errors import RefusedError
 from cluster.rules.expression_parser import ExpressionParser
 from cluster.rules.keys import GridCell, key_of_values, key_values, parse_per
-from cluster.rules.parser import parse_query
-from cluster.rules.rows import FoldBudget, FoldLimits
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.rows import RuleBudget, RuleLimits
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import SECOND, arrival_of, changes, given, keys, numbers, play
 
 DAY = 86_400
@@ -19,7 +19,7 @@ DAY = 86_400
 
 def test_time_does_not_go_back_within_a_key() -> None:
     """The alarm fires at 10 s. A reading stamped 8 s arrives afterwards, so it takes effect at 10 s."""
-    fold = Fold(parse_query("silent 10s per a"), 0)
+    fold = RunningRule(parse_rule("silent 10s per a"), 0)
     told = fold.take(arrival_of(0, 0, {"a": 1}), {"a": 1}, 0) + fold.advance(11 * SECOND)
     told += fold.take(arrival_of(1, 8, {"a": 1}), {"a": 1}, 13 * SECOND) + fold.advance(30 * SECOND)
     assert changes(told) == ["silent 10", "back 10", "silent 20"]
@@ -27,7 +27,7 @@ def test_time_does_not_go_back_within_a_key() -> None:
 
 
 def test_what_a_late_reading_makes_due_is_done_though_the_clock_stands_still() -> None:
-    fold = Fold(parse_query("when x > 1 lasting 1s per all"), 0)
+    fold = RunningRule(parse_rule("when x > 1 lasting 1s per all"), 0)
     fold.advance(10 * SECOND)
     assert fold.take(arrival_of(0, 2, {"x": 2}), {"x": 2}, 12 * SECOND) == []
     assert fold.due_us == 3 * SECOND
@@ -36,13 +36,13 @@ def test_what_a_late_reading_makes_due_is_done_though_the_clock_stands_still() -
 
 
 def test_a_time_ahead_of_the_clock_counts_as_now() -> None:
-    fold = Fold(parse_query("when x > 1 per all"), 0)
+    fold = RunningRule(parse_rule("when x > 1 per all"), 0)
     assert changes(fold.take(arrival_of(0, 500, {"x": 2}), {"x": 2}, 7 * SECOND)) == ["entered 7"]
 
 
 def test_readings_with_times_of_their_own() -> None:
     """Readings with no valid timestamp, or one a day ahead, are skipped."""
-    fold = Fold(parse_query("when x > 1 per all at t"), 0)
+    fold = RunningRule(parse_rule("when x > 1 per all at t"), 0)
     now = 1000 * SECOND
     told = []
     for number, time in enumerate([5, DAY, 9, None, "6"]):
@@ -54,7 +54,7 @@ def test_readings_with_times_of_their_own() -> None:
 
 @pytest.mark.parametrize("time", [-1e308, 1e308, -1e20, -(10**11) + 1, 2**64 - 1, float("nan"), float("-inf"), True])
 def test_a_time_that_can_be_none_is_not_taken(time: float) -> None:
-    fold = Fold(parse_query("when x > 1 per all at t"), 0)
+    fold = RunningRule(parse_rule("when x > 1 per all at t"), 0)
     attributes = {"x": 2, "t": time}
     assert fold.take(arrival_of(0, 1000, attributes), attributes, 1000 * SECOND) == []
     assert fold.skips.latest.reason == "no_time"
@@ -63,17 +63,17 @@ def test_a_time_that_can_be_none_is_not_taken(time: float) -> None:
 
 def test_keys_beyond_the_limit_are_told_once_and_known_ones_stay_exact() -> None:
     readings = [(time, {"a": time % 4, "x": 9 if time < 8 else 0}) for time in range(16)]
-    told = play("when x > 5 per a", readings, limits=FoldLimits(keys=2))
+    told = play("when x > 5 per a", readings, limits=RuleLimits(keys=2))
     assert changes(told) == ["entered 0", "entered 1", "full 2", "left 8", "left 9"]
     assert keys(told)[2] == (2,)
 
 
 def test_a_condition_that_does_not_hold_takes_no_room() -> None:
-    fold = Fold(parse_query("when x > 5 per a"), 0, FoldLimits(keys=1))
+    fold = RunningRule(parse_rule("when x > 5 per a"), 0, RuleLimits(keys=1))
     for number in range(100):
         fold.take(arrival_of(number, 0, {"a": number, "x": 1}), {"a": number, "x": 1}, 0)
     assert not fold.rows
-    assert fold.size == Fold(fold.query, 0).size
+    assert fold.size == RunningRule(fold.query, 0).size
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_a_condition_that_does_not_hold_takes_no_room() -> None:
     ],
 )
 def test_a_wrong_answer_is_refused(rule: str) -> None:
-    fold = Fold(parse_query(rule), 0, FoldLimits(parts=20))
+    fold = RunningRule(parse_rule(rule), 0, RuleLimits(parts=20))
     for number in range(20):
         fold.take(arrival_of(number, number, {"x": number}), {"x": number}, number * SECOND)
     with pytest.raises(RefusedError) as caught:
@@ -94,7 +94,7 @@ def test_a_wrong_answer_is_refused(rule: str) -> None:
 
 def test_what_waits_beyond_the_limit_comes_early() -> None:
     for rule, expected in (("every 1h", [(3, 0), (3, 1), (3, 2), (3, 3)]), ("only x >= 0 ordered", [(0, 0)])):
-        fold = Fold(parse_query(rule), 0, FoldLimits(parts=4 if rule == "every 1h" else 3))
+        fold = RunningRule(parse_rule(rule), 0, RuleLimits(parts=4 if rule == "every 1h" else 3))
         told = []
         for number in range(4):
             told += fold.take(arrival_of(number, number, {"x": number}), {"x": number}, number * SECOND)
@@ -106,7 +106,7 @@ def test_a_condition_with_silent_is_charged_for_both_rows_and_once_for_the_readi
     attributes = {"x": x, "note": "n" * 1000}
     sizes = []
     for rule in ("when x > 1 silent 1h", "when x > 1 lasting 1h", "silent 1h"):
-        fold = Fold(parse_query(f"{rule} per x"), 0)
+        fold = RunningRule(parse_rule(f"{rule} per x"), 0)
         fold.take(arrival_of(0, 0, attributes), attributes, 0)
         sizes.append(fold.size)
     both, condition, silence = sizes
@@ -114,9 +114,9 @@ def test_a_condition_with_silent_is_charged_for_both_rows_and_once_for_the_readi
 
 
 def test_folds_share_a_budget() -> None:
-    point = FoldBudget(max_keys=3, max_size=10**6)
-    client = FoldBudget(max_keys=10, max_size=10**6, parent=point)
-    folds = [Fold(parse_query("silent 1h per a"), 0, budget=client) for _ in range(2)]
+    point = RuleBudget(max_keys=3, max_size=10**6)
+    client = RuleBudget(max_keys=10, max_size=10**6, parent=point)
+    folds = [RunningRule(parse_rule("silent 1h per a"), 0, budget=client) for _ in range(2)]
     told = []
     for number in range(6):
         told += folds[number % 2].take(arrival_of(number, 0, {"a": number}), {"a": number}, 0)
@@ -128,7 +128,7 @@ def test_folds_share_a_budget() -> None:
 
 
 def test_a_silent_key_is_kept_while_there_is_space() -> None:
-    fold = Fold(parse_query("when x > 1 silent 1h expect ('a') per k"), 0)
+    fold = RunningRule(parse_rule("when x > 1 silent 1h expect ('a') per k"), 0)
     for number, (name, x) in enumerate([("a", 0), ("b", 0), ("c", 5)]):
         fold.take(arrival_of(number, 0, {"k": name, "x": x}), {"k": name, "x": x}, 0)
     for day in range(1, 10):
@@ -143,7 +143,7 @@ def test_current_tells_what_holds() -> None:
         ("top 2 by x asc within 1h", ["reading #1", "reading #2"]),
         ("every 1h", []),
     ):
-        fold = Fold(parse_query(rule), 0)
+        fold = RunningRule(parse_rule(rule), 0)
         for number, (time, attributes) in enumerate(readings):
             fold.take(arrival_of(number, time, attributes), dict(attributes), 10 * SECOND)
         before = fold.emitted
@@ -153,7 +153,7 @@ def test_current_tells_what_holds() -> None:
 
 
 def test_a_flapping_condition_leaves_no_timers_behind() -> None:
-    fold = Fold(parse_query("when x > 5 lasting 1d per k"), 0)
+    fold = RunningRule(parse_rule("when x > 5 lasting 1d per k"), 0)
     for number in range(2000):
         attributes = {"k": number % 3, "x": 9 * (number % 2)}
         fold.take(arrival_of(number, number, attributes), attributes, number * SECOND)
@@ -165,7 +165,7 @@ def test_a_flapping_condition_leaves_no_timers_behind() -> None:
 
 def test_few_candidates_are_kept() -> None:
     """A top-k over n readings in random order keeps about k(1 + ln(n/k)) candidates: 56 of 1,000 for k = 10."""
-    fold = Fold(parse_query("top 10 by x asc within 1000s"), 0)
+    fold = RunningRule(parse_rule("top 10 by x asc within 1000s"), 0)
     rng = random.Random(7)
     for number in range(3000):
         attributes = {"x": rng.random()}
@@ -176,9 +176,9 @@ def test_few_candidates_are_kept() -> None:
 
 
 def test_a_state_of_another_query_is_refused() -> None:
-    state = Fold(parse_query("every 1h"), 0).encoded()
+    state = RunningRule(parse_rule("every 1h"), 0).encoded()
     with pytest.raises(ValueError, match="another query"):
-        Fold(parse_query("every 2h"), 0).restore(state)
+        RunningRule(parse_rule("every 2h"), 0).restore(state)
 
 
 def test_keys() -> None:

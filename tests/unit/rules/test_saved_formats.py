@@ -12,9 +12,9 @@ import msgspec
 import pytest
 
 from cluster.rules import records
-from cluster.rules.parser import parse_query
-from cluster.rules.records import FoldRecord, FoldRecorder
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecord, RuleRecorder
+from cluster.rules.running import RunningRule
 from cluster.rules.saved_state import FORMAT
 from tests.support.rules.replay import SECOND, arrival_of, changes
 
@@ -34,7 +34,7 @@ RULES = (
     "when x > 4 lasting 2s silent 5s per k at t late 3s",
     "show mean(x) every 5s per k at t",
 )
-Saved = dict[str, list[FoldRecord]]
+Saved = dict[str, list[RuleRecord]]
 SAVED = 7
 """Number of readings that each fold had processed when it was saved."""
 
@@ -58,9 +58,9 @@ def test_each_rule_goes_on_from_its_records(format) -> None:
     saved = msgspec.json.decode(path_of(format).read_bytes(), type=Saved)
     assert any(part for found in saved.values() for _, part, _ in found), "some rows have steps"
     for rule, found in saved.items():
-        whole, read = Fold(parse_query(rule), 0), Fold(parse_query(rule), 0)
+        whole, read = RunningRule(parse_rule(rule), 0), RunningRule(parse_rule(rule), 0)
         feed(whole, range(SAVED))
-        FoldRecorder(read).read(found)
+        RuleRecorder(read).read(found)
         later = [*range(SAVED, 15), 100]
         assert feed(read, later) == feed(whole, later) != [], rule
 
@@ -77,14 +77,14 @@ ONE_CLOCK = {
 
 def with_one_clock(rule, now_us):
     saved = msgspec.json.decode(Path(__file__).with_name("saved_one_clock.json").read_bytes(), type=Saved)
-    fold = Fold(parse_query(rule), now_us)
-    recorder = FoldRecorder(fold)
+    fold = RunningRule(parse_rule(rule), now_us)
+    recorder = RuleRecorder(fold)
     recorder.read(saved[rule])
     fold.pause(now_us - 60 * SECOND, now_us)
     removed, written = recorder.take()
     disk = {one[:2]: one for one in (*(one for one in saved[rule] if one[0] not in removed), *written)}
-    upgraded = Fold(fold.query, now_us)
-    FoldRecorder(upgraded).read(sorted(disk.values()))
+    upgraded = RunningRule(fold.query, now_us)
+    RuleRecorder(upgraded).read(sorted(disk.values()))
     return upgraded
 
 
@@ -103,10 +103,10 @@ def test_an_upgrade_makes_no_live_key_silent() -> None:
     assert changes(fold.advance(80 * SECOND)) == ["silent 72", "silent 72"]
 
 
-def records_of(rule: str) -> list[FoldRecord]:
+def records_of(rule: str) -> list[RuleRecord]:
     """Return the records of a fold that was saved before and after its last reading."""
-    fold = Fold(parse_query(rule), 0)
-    recorder, disk = FoldRecorder(fold), {}
+    fold = RunningRule(parse_rule(rule), 0)
+    recorder, disk = RuleRecorder(fold), {}
     for seconds in (range(SAVED - 1), [SAVED - 1]):
         feed(fold, seconds)
         removed, written = recorder.take()

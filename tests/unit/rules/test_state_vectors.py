@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.rules.parser import parse_query
-from cluster.rules.running import Fold
+from cluster.rules.parser import parse_rule
+from cluster.rules.running import RunningRule
 from tests.support.rules.replay import SECOND, Reading, arrival_of, changes, given, keys, numbers, play
 
 
@@ -62,7 +62,7 @@ def test_a_fire_lasts_while_one_sensor_burns() -> None:
 )
 def test_readings_that_overtake_each_other(ordered: str, expected: list[str]) -> None:
     """Readings arrive in the order 1, 3, 2, 4. Only an `ordered` rule sees the transition at time 3."""
-    fold = Fold(parse_query(f"when temp > 10 until temp <= 10 per all {ordered}"), 0)
+    fold = RunningRule(parse_rule(f"when temp > 10 until temp <= 10 per all {ordered}"), 0)
     temps = {1: 9, 2: 11, 3: 9, 4: 12}
     told = []
     for time in (1, 3, 2, 4):

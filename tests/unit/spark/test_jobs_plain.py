@@ -30,7 +30,7 @@ from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
 from cluster.readings.limits import Limits, load_limits
 from cluster.spark.jobs import charts, exceedances, interest, page, running, svg, tables
-from cluster.spark.jobs.delay import EpochSeen, ViewChanges, phases, transitions
+from cluster.spark.jobs.delay import ClusterChange, EpochSeen, phases, transitions
 from cluster.spark.jobs.facts import Day, Facts
 from cluster.spark.jobs.options import JobOptions, folder_of
 from cluster.spark.jobs.readings import ReadingColumns
@@ -271,8 +271,8 @@ SEEN = [
 
 def test_view_changes_close_upon_each_other_are_one_transition() -> None:
     assert transitions(SEEN, margin_s=10) == [
-        ViewChanges(1, "view 1 to 3", 1, 3, at(19), at(23)),
-        ViewChanges(2, "view 3 to 4", 3, 4, at(61), at(61)),
+        ClusterChange(1, "view 1 to 3", 1, 3, at(19), at(23)),
+        ClusterChange(2, "view 3 to 4", 3, 4, at(61), at(61)),
     ]
     assert [one.first_epoch for one in transitions(SEEN, margin_s=0.5)] == [1, 2, 3]
     assert transitions(SEEN[:1], 10) == transitions([], 10) == []
@@ -281,13 +281,13 @@ def test_view_changes_close_upon_each_other_are_one_transition() -> None:
 def test_an_operation_is_one_transition_by_its_name() -> None:
     told = [("matcher +1", (2,)), ("matcher -1", (3, 4))]
     assert transitions(SEEN, 10, told) == [
-        ViewChanges(1, "matcher +1", 1, 2, at(19), at(20)),
-        ViewChanges(2, "matcher -1", 2, 4, at(22), at(61)),
+        ClusterChange(1, "matcher +1", 1, 2, at(19), at(20)),
+        ClusterChange(2, "matcher -1", 2, 4, at(22), at(61)),
     ]
 
 
 def test_phases_lie_next_to_each_other() -> None:
-    rows = phases([ViewChanges(1, "x", 1, 2, at(30), at(31))], margin_s=10)
+    rows = phases([ClusterChange(1, "x", 1, 2, at(30), at(31))], margin_s=10)
     assert [(phase, start, end) for *_, phase, start, end in rows] == [
         ("before", at(19), at(29)),
         ("during", at(29), at(32)),

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from actors.web.console.alarms.records import FRESH_S, Place, RecordStore
 from actors.web.console.sharing import SharedAnswers
-from actors.web.portal.alarm_log import Activation, Occurrence, Result
+from actors.web.portal.alarm_log import Activation, AlarmResult, Occurrence
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.helpers.turns import in_turns
 
@@ -34,7 +34,7 @@ class Acknowledgement(NamedTuple):
 Records = dict[Activation | Occurrence, dict[Place, Acknowledgement]]
 
 
-def visible(records: Records, start: Result, scope: str) -> Acknowledgement | None:
+def visible(records: Records, start: AlarmResult, scope: str) -> Acknowledgement | None:
     """Return the first acknowledgement of an alarm that a user with this scope may see.
 
     Several tenants can receive one alarm, such as a public one, and must not learn of each other.
@@ -57,7 +57,9 @@ class Acknowledgements:
     async def records(self) -> Records:
         return await self._answers.get(WHAT, self._load, FRESH_S)
 
-    async def add(self, starts: list[Result], by: str, scope: str, note: str, known: Iterable[Result] | None) -> int:
+    async def add(
+        self, starts: list[AlarmResult], by: str, scope: str, note: str, known: Iterable[AlarmResult] | None
+    ) -> int:
         """Acknowledge the alarms of which the user sees no acknowledgement yet, and return their number.
 
         Args:

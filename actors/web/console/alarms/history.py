@@ -20,7 +20,7 @@ from actors.web.conditions import result_of, results_filter
 from actors.web.console.alarms.records import FRESH_S, RecordStore
 from actors.web.console.alarms.rules import key_of
 from actors.web.console.watch import ClusterWatch
-from actors.web.portal.alarm_log import ENDS, KEY_CHARACTERS, STARTS, Result
+from actors.web.portal.alarm_log import ENDS, KEY_CHARACTERS, STARTS, AlarmResult
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
@@ -44,7 +44,7 @@ log = logging.getLogger("kittiwake.web")
 
 
 class RecordedAlarm(NamedTuple):
-    first: Result
+    first: AlarmResult
     """The alarm's start, or its end if the start is unknown."""
     is_whole: bool
     """Whether `first` has all its attributes."""
@@ -71,7 +71,7 @@ class AlarmLedger:
     def alarms(self) -> list[RecordedAlarm]:
         return list(chain(self._active.values(), *self._ended.values()))
 
-    def add(self, result: Result, position: int, *, may_repeat: bool) -> None:
+    def add(self, result: AlarmResult, position: int, *, may_repeat: bool) -> None:
         """Record a result, which has this position in the durable session."""
         what, attributes, latest = result.what, result.attributes(), (result.accepted_s, result.sequence)
         result = result._replace(key=result.key[:KEY_CHARACTERS])
@@ -174,7 +174,7 @@ class AlarmHistory:
                 await asyncio.sleep(PAUSE_S)
 
 
-def _shortened(result: Result) -> Result:
+def _shortened(result: AlarmResult) -> AlarmResult:
     """Drop attributes until a result has about PAYLOAD_BYTES. Its metadata, its key and numbers are kept first."""
     if len(result.payload) <= PAYLOAD_BYTES:
         return result

@@ -15,8 +15,8 @@ from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.rules.expression import AllOf, AnyOf, Compared, Constant, LastValue, PresentValue, walk
-from cluster.rules.parsed import Query
-from cluster.rules.parser import parse_query
+from cluster.rules.parsed import ParsedRule
+from cluster.rules.parser import parse_rule
 from cluster.users.permission import Permission
 from cluster.wire.results import PER_ATTRIBUTE, PER_SEPARATOR, reserved_names
 
@@ -73,8 +73,8 @@ def thresholds_of(one: Definition, latest: Mapping[str, Any]) -> Iterator[Docume
 
 
 @lru_cache(maxsize=1024)
-def _query(rule: str) -> Query:
-    return parse_query(rule, WIDEST_LIMITS)
+def _query(rule: str) -> ParsedRule:
+    return parse_rule(rule, WIDEST_LIMITS)
 
 
 def _tested(one: Definition) -> list[str]:

@@ -30,7 +30,7 @@ from actors.web.console.devices import DevicesScreen
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.sharing import UserViews
 from actors.web.console.watch import ClusterWatch
-from actors.web.portal.alarm_log import Result
+from actors.web.portal.alarm_log import AlarmResult
 from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.client import Client
@@ -199,7 +199,7 @@ class AlarmsScreen:
         except (KittiwakeError, TimeoutError):
             definitions, mutes, note = {}, [], note or "The mutes and the rules cannot be read, so they are not shown."
         active = unacknowledged = critical = found = 0
-        first: list[tuple[bool, int, float, int, Result]] = []  # a heap
+        first: list[tuple[bool, int, float, int, AlarmResult]] = []  # a heap
         async for one in in_turns(list(starts)):
             is_new = not records or visible(records, one, scope) is None
             active, unacknowledged = active + 1, unacknowledged + is_new
@@ -269,7 +269,7 @@ class AlarmsScreen:
         return {"alarms": rows[: self._shown], "more": len(rows) > self._shown, "note": note}
 
     async def _rows(
-        self, caller: Caller, starts: list[Result], definitions: dict[str, Definition], records: Records
+        self, caller: Caller, starts: list[AlarmResult], definitions: dict[str, Definition], records: Records
     ) -> list[Document]:
         results, scope, rows = [one.attributes() for one in starts], scope_of(caller.permission.receives), []
         # A chained condition does not name the attributes of its key, so they are recognised by their value.
@@ -321,7 +321,7 @@ class AlarmsScreen:
             count = await self._acknowledgements.add(chosen, caller.name, scope, asked.note, known)
         return {"acknowledged": count, "ended": ended}
 
-    async def _active(self, caller: Caller) -> list[Result]:
+    async def _active(self, caller: Caller) -> list[AlarmResult]:
         state, starts = await self._views.of(caller).active()
         if state != "live":
             raise Unavailable("the active alarms are not known at the moment; try again")
@@ -493,14 +493,16 @@ def _check_right(caller: Caller) -> None:
         raise Forbidden("acknowledging or muting an alarm needs a role with `acknowledge: true`")
 
 
-def _severity(start: Result, definitions: dict[str, Definition]) -> str:
+def _severity(start: AlarmResult, definitions: dict[str, Definition]) -> str:
     """Return the present severity of an alarm's condition if that is given, or else the severity at its start."""
     condition = definitions.get(start.condition)
     severity = condition.severity if condition else start.attributes().get(SEVERITY_ATTRIBUTE, "")
     return severity if severity in SEVERITIES else "warning"
 
 
-def _is_found(start: Result, search: str, device: dict[str, Any] | None, definitions: dict[str, Definition]) -> bool:
+def _is_found(
+    start: AlarmResult, search: str, device: dict[str, Any] | None, definitions: dict[str, Definition]
+) -> bool:
     search = search.casefold()
     has_text = not search or search in f"{start.condition} {start.key}".casefold()
     if device is None or not (has_text or (search in SEVERITIES and search == _severity(start, definitions))):

@@ -94,7 +94,7 @@ class _QueuedStretch:
     """Whether the entry is beyond the queue's limit, so that its publisher has to wait."""
 
 
-class Outbox(SessionQueue):
+class MemoryQueue(SessionQueue):
     """The in-memory notification queue of one subscriber. Each call of `push` gets the next queue position.
 
     Args:

@@ -32,7 +32,7 @@ from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm, conjunctions_naming
 from cluster.language.tree import Tree
-from cluster.messages import Deliver, ValidPublication
+from cluster.messages import Deliver, RetainedPublication
 from cluster.rules.summary import unpack
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
@@ -133,7 +133,9 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
     return chunk if all(kept) else chunk.with_hits(np.array(kept))
 
 
-def addressed_valid(session: Session, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
+def addressed_valid(
+    session: Session, number: int, publications: list[RetainedPublication]
+) -> list[RetainedPublication]:
     """Return the retained publications without the results and records that the subscription must not receive."""
     if not _is_ngsi_server(session):
         parts = ((one, _public_part(one.publisher, one.payload)) for one in publications)

@@ -50,32 +50,32 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.durable import RESERVED
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.state import SavedState
-from cluster.connection_point.journal import Recovered, SaveFold
+from cluster.connection_point.journal import Recovered, SaveRule
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription, FoldStatus, MovedFold
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.rules.rule_subscription import MovedRule, RuleStatus, RuleSubscription
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.language.replay_clauses import split_past
 from cluster.messages import (
     COORDINATOR_PEER,
     AboutHandover,
     Again,
-    BringSession,
+    CancelMove,
     ConditionReport,
     Definition,
-    HandSession,
-    KeepSession,
+    PrepareMove,
     Send,
+    TransferSession,
 )
 from cluster.messages.conditions import DividePart, Part, PartReport
 from cluster.rules.keys import ALL_BUCKETS
 from cluster.wire.sequences import Watermarks
 
 RECORD_KEY: Final = b"g"
-"""The key of the giver's rule record that holds a `Cut`."""
+"""The key of the giver's rule record that holds a `DivisionCut`."""
 KEYS_AT_ONCE = 50_000
 """The approximate maximum of keys per division, which limits how long both connection points pause.
 
@@ -87,7 +87,7 @@ FIRST_POSITION: Final = 2
 _encode = msgspec.msgpack.encode
 
 
-class Cut(msgspec.Struct, array_like=True):
+class DivisionCut(msgspec.Struct, array_like=True):
     """What a giver stores until the new part is listed."""
 
     part: Part
@@ -101,11 +101,11 @@ class Cut(msgspec.Struct, array_like=True):
 
 @dataclass(slots=True)
 class _Division:
-    folded: FoldedSubscription[Session]
-    cut: Cut
+    folded: RuleSubscription[Session]
+    cut: DivisionCut
     stage: Literal["bringing", "held", "flushing", "flushed", "handing", "taken"] = "bringing"
     offer: Literal["due", "sent", "accepted"] = "due"
-    """The state of the latest BringSession."""
+    """The state of the latest PrepareMove."""
     away_since_us: int | None = None
     """When this connection point went down, if it was restarted after the cut."""
 
@@ -140,8 +140,8 @@ class Divisions:
         channel: PeerChannel,
         watermarks: Watermarks,
         resident_sessions: ResidentSessions,
-        changes: Changes,
-        folds: Folds,
+        changes: PendingChanges,
+        folds: RuleRunner,
     ) -> None:
         self._threshold = threshold
         self._membership = membership
@@ -158,16 +158,18 @@ class Divisions:
         """The divisions, by the client id of their giver."""
         channel.on_restart.append(self._offer_again)
 
-    def restore(self, recovered: Recovered) -> list[tuple[int, int, Cut]]:
+    def restore(self, recovered: Recovered) -> list[tuple[int, int, DivisionCut]]:
         """Remove the cuts from the rules' stored records, and return them for `resume`."""
         found = []
         for saved in recovered.sessions:
             for number, records in saved.folds.items():
                 for place in [place for place, record in enumerate(records) if record[0] == RECORD_KEY]:
-                    found.append((saved.session, number, msgspec.msgpack.decode(records.pop(place)[2], type=Cut)))
+                    found.append(
+                        (saved.session, number, msgspec.msgpack.decode(records.pop(place)[2], type=DivisionCut))
+                    )
         return found
 
-    def resume(self, cuts: list[tuple[int, int, Cut]], away_since_us: int) -> None:
+    def resume(self, cuts: list[tuple[int, int, DivisionCut]], away_since_us: int) -> None:
         """Continue the divisions that were cut before a restart. The rules must have been restored."""
         for session, number, cut in cuts:
             folded = self._table.sessions[session].folds[number]
@@ -238,7 +240,9 @@ class Divisions:
             return
         count = max(1, own.bit_count() * KEYS_AT_ONCE // max(1, len(folded.fold.rows), len(folded.fold.clocks)))
         part = Part(proposal.number, first_buckets(proposal.buckets, min(count, own.bit_count())), proposal.giver)
-        division = self.underway[client_id] = _Division(folded, Cut(part, proposal.slot, self._changes.number()))
+        division = self.underway[client_id] = _Division(
+            folded, DivisionCut(part, proposal.slot, self._changes.number())
+        )
         self._advance(division)
 
     def cancel(self) -> None:
@@ -248,7 +252,7 @@ class Divisions:
 
     def _drop(self, division: _Division) -> None:
         del self.underway[division.folded.session.client_id]
-        self._channel.send(division.cut.receiver, KeepSession(division.cut.handover, division.client_id))
+        self._channel.send(division.cut.receiver, CancelMove(division.cut.handover, division.client_id))
 
     def view_change(self) -> None:
         """Handle the start of a view change."""
@@ -311,7 +315,7 @@ class Divisions:
 
     def _save(self, division: _Division) -> None:
         folded, record = division.folded, (RECORD_KEY, 0, _encode(division.cut))
-        self._journal.write(SaveFold(folded.session.as_durable.number, folded.number, [], [record]))
+        self._journal.write(SaveRule(folded.session.as_durable.number, folded.number, [], [record]))
 
     # The receiver and the coordinator ---------------------------------------------------------------------------------
 
@@ -321,7 +325,7 @@ class Divisions:
         # The state already includes the past that the condition began with.
         subscription = number, split_past(held.filter)[0].rstrip(), part_policy(cut.part.buckets), held.normal_form
         division.offer = "sent"
-        message = BringSession(
+        message = PrepareMove(
             cut.handover, division.client_id, division.is_cut, FIRST_POSITION + RESERVED, [subscription]
         )
         self._channel.send(cut.receiver, message)
@@ -332,8 +336,10 @@ class Divisions:
             cut.fold = self._folds.after_outage(folded, cut.fold, division.away_since_us, _numbers_ahead(cut.part))
             division.away_since_us = None
             self._save(division)
-        folds = _encode({folded.number: MovedFold(FoldStatus(edits=folded.edits), cut.fold, [])})
-        message = HandSession(cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, folds)
+        folds = _encode({folded.number: MovedRule(RuleStatus(edits=folded.edits), cut.fold, [])})
+        message = TransferSession(
+            cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, folds
+        )
         self._channel.send(cut.receiver, message)
 
     def _offer_again(self, slot: int) -> None:
@@ -377,7 +383,7 @@ class Divisions:
         elif division.is_cut and any(one.number == cut.part.number for one in definition.parts):
             del self.underway[folded.session.client_id]
             folded.is_dividing = False
-            self._journal.write(SaveFold(folded.session.as_durable.number, folded.number, [RECORD_KEY], []))
+            self._journal.write(SaveRule(folded.session.as_durable.number, folded.number, [RECORD_KEY], []))
         elif view is None or self._membership.recovering:
             pass
         elif cut.receiver not in view.connection_points and not division.is_cut:
@@ -396,7 +402,7 @@ def _numbers_ahead(part: Part) -> int:
     return (part.number - (part.giver or 0)) * NUMBERS_APART
 
 
-def _is_replaying(folded: FoldedSubscription[Session], *, or_behind: bool) -> bool:
+def _is_replaying(folded: RuleSubscription[Session], *, or_behind: bool) -> bool:
     """Return whether a rule with `since` or `warm` reads stored publications, or has live ones left to process."""
     replay = folded.session.subscriptions.replays.get(folded.number)
     return replay is not None and (replay.is_behind if or_behind else not replay.is_live)

@@ -21,10 +21,10 @@ from cluster.conditions.definition import UNRESTRICTED, per_attributes, subscrip
 from cluster.conditions.publication import restricted_attributes
 from cluster.conditions.runner import PAUSED
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import FoldedSubscription, LastEdits
-from cluster.connection_point.rules.runner import CLOCKS_US, Folds, is_migrating
+from cluster.connection_point.rules.rule_subscription import LastEdits, RuleSubscription
+from cluster.connection_point.rules.runner import CLOCKS_US, RuleRunner, is_migrating
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.errors import RefusedError
 from cluster.language import FilterLimits, encode_normal
 from cluster.language.evaluate import evaluate
@@ -34,7 +34,7 @@ from cluster.language.replay_clauses import split_past
 from cluster.messages import Definition
 from cluster.rules.carrying import CarriedState, can_carry
 from cluster.rules.needs import combines_devices
-from cluster.rules.parsed import Query
+from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 from cluster.rules.windows import NEVER
 
@@ -57,7 +57,7 @@ def _audience_of(definition: Definition) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _subscription_of(definition: Definition) -> tuple[str, Query | None]:
+def _subscription_of(definition: Definition) -> tuple[str, ParsedRule | None]:
     return read_subscription(subscription_text(definition), WIDEST_LIMITS)
 
 
@@ -65,7 +65,12 @@ class ConditionEdits:
     """Brings the conditions of one connection point up to date. `moves` returns whether a session is leaving."""
 
     def __init__(
-        self, limits: FilterLimits, clock: Clock, folds: Folds, changes: Changes, moves: Callable[[Session], bool]
+        self,
+        limits: FilterLimits,
+        clock: Clock,
+        folds: RuleRunner,
+        changes: PendingChanges,
+        moves: Callable[[Session], bool],
     ) -> None:
         self._limits = limits
         self._clock = clock
@@ -109,8 +114,8 @@ class ConditionEdits:
         return True
 
     def _apply(
-        self, former: FoldedSubscription[Session], definition: Definition, filter: str, query: Query
-    ) -> FoldedSubscription[Session]:
+        self, former: RuleSubscription[Session], definition: Definition, filter: str, query: ParsedRule
+    ) -> RuleSubscription[Session]:
         assert former.fold is not None, "the rule is running"
         session, number, durable = former.session, former.number, former.session.as_durable
         held, (recheck_until_us, permissions) = durable.subscriptions[number], former.edits

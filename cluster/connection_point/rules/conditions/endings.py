@@ -12,7 +12,7 @@ from functools import partial
 from cluster.conditions.publication import ending_of
 from cluster.conditions.runner import FRAME_RESULTS, ending_instance
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
-from cluster.connection_point.retained.store import ValidPublications
+from cluster.connection_point.retained.store import RetainedStore
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
@@ -29,7 +29,7 @@ class AlarmEndings:
         self,
         clock: Clock,
         membership: Membership,
-        store: ValidPublications,
+        store: RetainedStore,
         publishers: DetachedPublishers,
         attributes_max: int,
     ) -> None:

@@ -25,7 +25,7 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Refusal, Session
-from cluster.connection_point.retained.service import Validity
+from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.conditions.divisions import Divisions, buckets_of
 from cluster.connection_point.rules.conditions.edits import ConditionEdits, receives_at
 from cluster.connection_point.rules.conditions.endings import AlarmEndings
@@ -103,7 +103,7 @@ class RunningConditions:
         durable_sessions: DurableSessions,
         connections: Connections,
         login: Login,
-        validity: Validity,
+        validity: RetainedService,
         turns: Turns,
         endings: AlarmEndings,
         may_publish: Callable[[], bool],

@@ -7,9 +7,9 @@ time share a barrier.
 
 from __future__ import annotations
 
-from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.messages import ACCESS_POINT, Peer, client_key, subscription_id
 from cluster.messages.ids import SUBSCRIPTION_MASK
 from cluster.view import View
@@ -18,7 +18,7 @@ from cluster.view import View
 class MatcherBarrier:
     """Sends numbered barriers to the matchers, one at a time."""
 
-    def __init__(self, membership: Membership, changes: Changes, sessions: Sessions) -> None:
+    def __init__(self, membership: Membership, changes: PendingChanges, sessions: SessionFactory) -> None:
         self._membership = membership
         self._all_changes = changes
         self._sessions = sessions

@@ -28,7 +28,7 @@ from cluster.language.normal import NOTHING
 from cluster.language.slack import with_slack
 from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
-from cluster.messages import ValidPublication
+from cluster.messages import RetainedPublication
 from cluster.users.permission import Permission
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
@@ -323,7 +323,7 @@ class ContextFilters:
         attributes = _decode_attributes(payload)
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
-    def takes_valid(self, number: int, one: ValidPublication) -> bool:
+    def takes_valid(self, number: int, one: RetainedPublication) -> bool:
         """Return whether to deliver a retained publication: it matches the current values and was not delivered
         before.
         """

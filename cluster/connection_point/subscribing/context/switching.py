@@ -27,14 +27,14 @@ from dataclasses import dataclass, field
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
-from cluster.connection_point.retained.service import Validity
-from cluster.connection_point.rules.runner import Folds
+from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import Changes
+from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
@@ -98,13 +98,13 @@ class ContextSwitching:
         out: Output,
         counters: Counters,
         limits: FilterLimits,
-        changes: Changes,
+        changes: PendingChanges,
         barrier: MatcherBarrier,
-        validity: Validity,
+        validity: RetainedService,
         filter_work: FilterWork,
         filter_parsing: FilterParsing,
         client_departure: ClientDeparture,
-        folds: Folds,
+        folds: RuleRunner,
     ) -> None:
         self._clock = clock
         self._membership = membership

@@ -13,7 +13,7 @@ import pytest
 from actors.commands.status import uplink_line
 from actors.edge import privacy_file
 from actors.edge.settings import load_edge_settings
-from actors.edge.site import Site
+from actors.edge.site import LocalUplink
 from cluster import connect
 from cluster.config import load_config
 from cluster.errors import ConfigError
@@ -238,4 +238,4 @@ def test_a_detached_cluster_refuses_an_upstream(tmp_path):
     config = load_config(path)
     store, ray = msgspec.structs.replace(config.store, url="x"), msgspec.structs.replace(config.ray, address="x")
     with pytest.raises(ConfigError, match="kittiwake link"):
-        Site(msgspec.structs.replace(config, store=store, ray=ray), load_edge_settings(path), path)
+        LocalUplink(msgspec.structs.replace(config, store=store, ray=ray), load_edge_settings(path), path)

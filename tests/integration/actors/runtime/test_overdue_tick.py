@@ -6,19 +6,19 @@ from types import SimpleNamespace
 import pytest
 
 from actors.listener.client_socket import ClientSocket
-from actors.runtime.local_lanes import Handover
+from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
 from actors.runtime.start import Clocked
 from actors.runtime.transport import Identity
-from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Drained, Heartbeat, Peer, Received, Tick
+from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Heartbeat, Peer, Received, RoundEnded, Tick
 
 
 @pytest.mark.parametrize(
     ("callback", "expected"),
     [
-        (lambda client: client.buffer_updated(1), [ClientBytes, ClientBytes, Tick, Drained, ClientBytes]),
-        (lambda client: client.eof_received(), [Tick, Drained]),
-        (lambda client: client.connection_lost(None), [Tick, Drained]),
+        (lambda client: client.buffer_updated(1), [ClientBytes, ClientBytes, Tick, RoundEnded, ClientBytes]),
+        (lambda client: client.eof_received(), [Tick, RoundEnded]),
+        (lambda client: client.connection_lost(None), [Tick, RoundEnded]),
     ],
 )
 def test_callbacks_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch, callback, expected):
@@ -33,7 +33,7 @@ def test_callbacks_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypa
         return shell
 
     async def scenario():
-        handover = Handover()
+        handover = LocalLanes()
         shell, neighbour = await started(CONNECTION_POINT, events, handover), await started(MATCHER, beside, handover)
         for _ in range(3):
             clock.now_ns += TICK_OVERDUE_NS * 2 // 3
@@ -43,7 +43,7 @@ def test_callbacks_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypa
 
     asyncio.run(scenario())
     assert events == expected
-    assert beside == [Tick, Drained]
+    assert beside == [Tick, RoundEnded]
 
 
 def test_a_stall_is_reported_once_and_before_the_input_that_waited(monkeypatch):

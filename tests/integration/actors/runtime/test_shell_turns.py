@@ -15,11 +15,11 @@ from cluster.messages import (
     MATCHER,
     Again,
     Delivered,
-    Drained,
     Event,
     Instruction,
     LaneUp,
     Received,
+    RoundEnded,
     Send,
     Tick,
 )
@@ -47,7 +47,7 @@ class Story:
             assert isinstance(event.message, Delivered)
             self.told.append((event.peer.layer, event.message.tokens[0]))
             self._each(event.message.tokens[0])
-        elif isinstance(event, Drained):
+        elif isinstance(event, RoundEnded):
             self.told.append(("", DRAINED))
         return self._tell(event)
 
@@ -109,7 +109,7 @@ async def test_what_comes_at_once_is_taken_in_turns_between_which_others_have_th
         send_all(other, one)
         await story.until(ACCESS_POINT)
         assert story.of(ACCESS_POINT) == list(range(COUNT))
-        # Taken when the turn before ends, the first one's neighbour may share its Drained.
+        # Taken when the turn before ends, the first one's neighbour may share its RoundEnded.
         assert max(story.turns()) <= 2
         assert passes[:-1].count(0) <= 1, "the loop comes round between two of them"
         assert False in reading, "it is paused meanwhile"
@@ -217,7 +217,7 @@ async def test_ticks_add_no_rounds_to_a_state_machine_that_asks_for_one_in_each_
 
         def handle(event: Event) -> list[Instruction]:
             events.append(event)
-            return [Again()] if isinstance(event, Drained) else []
+            return [Again()] if isinstance(event, RoundEnded) else []
 
         one.script.handle = handle  # type: ignore[method-assign]
         while sum(isinstance(event, Tick) for event in events) < 3:
@@ -225,7 +225,7 @@ async def test_ticks_add_no_rounds_to_a_state_machine_that_asks_for_one_in_each_
         events.clear()
         for _ in range(10):
             await asyncio.sleep(0)
-        assert sum(isinstance(event, Drained) for event in events) == 10
+        assert sum(isinstance(event, RoundEnded) for event in events) == 10
 
 
 @conversation

@@ -31,7 +31,6 @@ from cluster.messages import (
     Connect,
     Delivered,
     Disconnect,
-    Drained,
     Event,
     Explained,
     Flush,
@@ -44,6 +43,7 @@ from cluster.messages import (
     Peer,
     Persist,
     Received,
+    RoundEnded,
     Send,
     Spawn,
     StatusRequest,
@@ -382,7 +382,7 @@ async def test_who_asks_to_be_drained_after_a_rest_has_one_whatever_else_comes()
         drains: list[bool] = []
 
         def handle(event: Event) -> list[Instruction]:
-            if not isinstance(event, Drained):
+            if not isinstance(event, RoundEnded):
                 return []
             drains.append(event.rested)
             if not event.rested or len(drains) > 10:
@@ -496,8 +496,8 @@ def test_the_coordinator_knows_the_time_of_what_it_is_told() -> None:
     assert event == asked
     told.clear()
     clocked.handle(Tick(5))
-    clocked.handle(Drained())
-    assert told == [Tick(5), Drained()], "these need no other"
+    clocked.handle(RoundEnded())
+    assert told == [Tick(5), RoundEnded()], "these need no other"
 
 
 @conversation

@@ -10,7 +10,7 @@ import pytest
 
 from actors.commands.config_warnings import config_warnings
 from actors.edge.settings import EdgeSettings
-from actors.edge.site import Site
+from actors.edge.site import LocalUplink
 from actors.listener.open_files import allow_open_files
 from cluster.config import ClientLimits, Config
 
@@ -50,6 +50,6 @@ def test_a_limit_below_the_hard_one_is_found(monkeypatch):
 )
 def test_a_limit_that_is_too_low_is_reported_at_the_start(monkeypatch, files, limits, allowed):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (files, files))
-    found = config_warnings(Site(Config(client_limits=ClientLimits(**limits)), EdgeSettings(), None))
+    found = config_warnings(LocalUplink(Config(client_limits=ClientLimits(**limits)), EdgeSettings(), None))
     expected = [f"client_limits.connections: the open-file limit allows only {allowed}"] if allowed else []
     assert [one.partition(";")[0] for one in found] == expected

@@ -6,7 +6,7 @@ import weakref
 from unittest.mock import Mock
 
 from actors.runtime.lanes import Lanes
-from actors.runtime.local_lanes import Handover
+from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.transport import Identity
 from cluster.messages import ACCESS_POINT, MATCHER, Delivered, Member
 
@@ -17,7 +17,7 @@ def test_the_messages_for_a_dead_peer_are_freed_without_a_garbage_collection():
 
     async def play():
         own, owner = Identity(ACCESS_POINT, 0, 1), Mock(is_stopped=False)
-        lanes = Lanes(own, b"secret", owner, turn_ns=None, ack_every_ms=10, handover=Handover())
+        lanes = Lanes(own, b"secret", owner, turn_ns=None, ack_every_ms=10, handover=LocalLanes())
         lanes._sockets.connect = refuse
         member = Member(MATCHER, 0, 2, "127.0.0.1", 0)
         lanes.connect(member)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.process.process_table import Listener, listeners
+from actors.process.process_table import ListeningProcess, listeners
 from actors.startup import local_ray as module
 from actors.startup.interrupting import BrokenOff
 from actors.startup.local_ray import end_tree
@@ -134,12 +134,16 @@ def test_a_node_with_another_address_than_loopback_is_stopped(fake_ray):
 
 def test_a_process_of_ray_that_listens_beyond_loopback_is_stopped(fake_ray, monkeypatch):
     """The portal's socket, which this process opened earlier, does not trigger the check."""
-    sockets = [Listener(os.getpid(), "0.0.0.0", 7380)]
+    sockets = [ListeningProcess(os.getpid(), "0.0.0.0", 7380)]
     monkeypatch.setattr(module, "listeners", lambda pids: [one for one in sockets if one.pid in pids])
     module.LocalRay(fake_ray).start()
     with subprocess.Popen([sys.executable, "-c", PARENT], stdout=subprocess.PIPE, text=True) as raylet:
         agent = int(raylet.stdout.readline())
-        sockets += [Listener(agent, "::", 52365), Listener(agent, "::1", 1), Listener(agent, "0.0.0.0", 7380)]
+        sockets += [
+            ListeningProcess(agent, "::", 52365),
+            ListeningProcess(agent, "::1", 1),
+            ListeningProcess(agent, "0.0.0.0", 7380),
+        ]
         fake_ray.while_starting = lambda node: node.all_processes.update(raylet=[types.SimpleNamespace(process=raylet)])
         try:
             with pytest.raises(KittiwakeError, match=r"beyond loopback \(:: port 52365\)"):
@@ -153,7 +157,7 @@ def test_a_process_of_ray_that_listens_beyond_loopback_is_stopped(fake_ray, monk
 def test_listening_sockets_are_found_with_their_addresses():
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
         found = [one for one in listeners([os.getpid()]) if one.port == server.getsockname()[1]]
-        assert found == [Listener(os.getpid(), *server.getsockname())]
+        assert found == [ListeningProcess(os.getpid(), *server.getsockname())]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

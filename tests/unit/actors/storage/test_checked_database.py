@@ -20,7 +20,7 @@ from actors.storage.start_check import replace_damaged_state
 from actors.uplink.outbox_file import OutboxFile
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState, decode_state
-from cluster.connection_point.journal import Append, DeadLetter, SaveSession, SaveSubscription, SaveValid
+from cluster.connection_point.journal import Append, DeadLetter, SaveRetained, SaveSession, SaveSubscription
 from cluster.uplink.store import Waiting
 from tests.support.brokers.edge import edge_config
 from tests.support.disks import filled, tmpfs
@@ -44,7 +44,7 @@ def queued(session, n):
 def fill(files):
     for session, name in enumerate(("ana", "bob")):
         state = SaveSession(session, encode(SavedState(name, 1, 60, 0, 1000, 0, [], 0, {})))
-        retained = SaveValid("p", 1, session, 1, None, True, b"on", f"lamp\0{name}", 1)
+        retained = SaveRetained("p", 1, session, 1, None, True, b"on", f"lamp\0{name}", 1)
         files.write([state, SaveSubscription(session, 0, "true", "block", b""), retained])
         files.write([queued(session, n) for n in range(1, 100)])
     return files.read()

@@ -21,18 +21,18 @@ from cluster.connection_point.journal import (
     EndSession,
     ForgetMarks,
     Recovered,
+    RemoveRetained,
     RemoveSubscription,
-    RemoveValid,
     RemoveWithdrawal,
     SaveDeliveries,
     SavedSession,
-    SaveFold,
     SaveMark,
+    SaveRetained,
+    SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveValid,
+    SaveWatermark,
     SaveWithdrawal,
-    Took,
     Write,
 )
 from cluster.messages import Store
@@ -59,7 +59,7 @@ def test_a_session_is_read_as_it_was_written(tmp_path: Path) -> None:
             SaveDeliveries(7, b"counts"),
             Append(7, 1, 3, b"abc"),
             Append(7, 4, 4, b"d"),
-            Took("p", (1 << 64) - 1, 9),
+            SaveWatermark("p", (1 << 64) - 1, 9),
             SaveMark(7, "q", (1 << 64) - 1, 3),
             SaveMark(7, "q", (1 << 64) - 1, 4),
         ]
@@ -69,14 +69,14 @@ def test_a_session_is_read_as_it_was_written(tmp_path: Path) -> None:
     store = opened(tmp_path)
     assert store.read() == Recovered(
         [SavedSession(7, b"two", b"counts", [subscription], [(1, 3, b"abc"), (4, 4, b"d")], [("q", 2**64 - 1, 4)])],
-        [Took("p", (1 << 64) - 1, 9)],
+        [SaveWatermark("p", (1 << 64) - 1, 9)],
         [],
         [],
     )
-    store.write([Discard(7, 3), RemoveSubscription(7, 0), Took("p", (1 << 64) - 1, 12)])
+    store.write([Discard(7, 3), RemoveSubscription(7, 0), SaveWatermark("p", (1 << 64) - 1, 12)])
     assert store.read() == Recovered(
         [SavedSession(7, b"two", b"counts", [], [(4, 4, b"d")], [("q", 2**64 - 1, 4)])],
-        [Took("p", 2**64 - 1, 12)],
+        [SaveWatermark("p", 2**64 - 1, 12)],
         [],
         [],
     )
@@ -117,9 +117,9 @@ def test_it_holds_what_the_disk_of_the_simulator_holds(tmp_path: Path) -> None:
             case 0:
                 until_us = rng.choice((None, rng.randint(0, 1 << 60)))
                 name = "roof" if key[2] == 4 else ""
-                writes.append(SaveValid(*key, number, until_us, True, rng.randbytes(5), name, number if name else 0))
+                writes.append(SaveRetained(*key, number, until_us, True, rng.randbytes(5), name, number if name else 0))
             case 1:
-                writes.append(RemoveValid(*key))
+                writes.append(RemoveRetained(*key))
             case 2:
                 writes.append(SaveWithdrawal(*key))
             case 3:
@@ -232,7 +232,7 @@ def test_a_writer_that_fails_says_so_and_nothing_is_stored_after(tmp_path: Path)
 def test_upserts_name_their_columns_as_sqlite_before_3_35_requires(tmp_path):
     store, statements = opened(tmp_path), []
     store._database.set_trace_callback(statements.append)
-    store.write([SaveSession(7, b"one"), SaveFold(7, 0, [], [(b"key", 0, b"record")])])
+    store.write([SaveSession(7, b"one"), SaveRule(7, 0, [], [(b"key", 0, b"record")])])
     store.close()
     upserts = [statement for statement in statements if "ON CONFLICT" in statement]
     assert len(set(upserts)) == 2

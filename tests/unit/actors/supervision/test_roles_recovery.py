@@ -9,7 +9,7 @@ import pytest
 from cluster.access_point.machine import AccessPoint
 from cluster.config import Config
 from cluster.matcher import machine as matcher_module
-from cluster.membership.member import Role
+from cluster.membership.member import SliceMember
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -27,7 +27,6 @@ from cluster.messages import (
     Connect,
     Deliver,
     Disconnect,
-    Drained,
     Flush,
     Gone,
     Installed,
@@ -40,6 +39,7 @@ from cluster.messages import (
     Recover,
     Renew,
     Retire,
+    RoundEnded,
     Send,
     SubscriptionChange,
     Switch,
@@ -89,7 +89,7 @@ class Access:
             self.tell(peer, publications((f"p{peer.slot}", 1, 1)))
         return [
             (one.message.epoch, run.publisher, sequence)
-            for one in self.machine.handle(Drained())
+            for one in self.machine.handle(RoundEnded())
             if isinstance(one, Broadcast) and isinstance(one.message, Batch)
             for run, sequence in zip(one.message.runs, one.message.exit_sequences, strict=True)
         ]
@@ -146,7 +146,7 @@ def test_what_an_access_point_had_gathered_and_waited_for_is_forgotten() -> None
     (sent,) = bench.tell(CP0, ChangeSubscriptions([SubscriptionChange(1, 5, FORM)]))[-1:]
     bench.tell(CP0, publications(("p0", 2, 1)))
     bench.recover(2)
-    assert bench.machine.handle(Drained()) == []
+    assert bench.machine.handle(RoundEnded()) == []
     assert bench.tell(sent.peer, Applied(0, [1])) == [], "the connection point will ask again"
     bench.tell(CP0, Renew(2))
     bench.tell(CP0, ChangeSubscriptions([SubscriptionChange(1, 5, FORM)]))
@@ -359,7 +359,7 @@ def again(of: View, peer: Peer, epoch: int = 2, incarnation: int = 9) -> View:
     return View(epoch, members, of.owners)  # type: ignore[arg-type]
 
 
-def told(role: Role, after: View, *replaced: Peer) -> list[Any]:
+def told(role: SliceMember, after: View, *replaced: Peer) -> list[Any]:
     return role.handle(recover(after, *(tuple(one) for one in replaced)))
 
 
@@ -407,7 +407,7 @@ def test_a_role_ends_its_lane_to_a_matcher_that_a_failover_has_dropped() -> None
 def test_a_new_incarnation_gets_its_first_view_by_recover() -> None:
     before = view(matchers=(0, 1))
     peer = Peer(ACCESS_POINT, 0)
-    fresh = Role(peer, role_in(before, peer)._join, AccessPoint(0, 9, Config()), Config())
+    fresh = SliceMember(peer, role_in(before, peer)._join, AccessPoint(0, 9, Config()), Config())
     fresh.handle(LaneUp(COORDINATOR_PEER))
     out = told(fresh, again(before, peer), peer)
     assert [one.member.peer for one in out] == [M0, M1]

@@ -12,7 +12,7 @@ from cluster.messages import (
     COORDINATOR_PEER,
     ClientBytes,
     ClientClosed,
-    Drain,
+    DisconnectClients,
     DurableHomes,
     LaneUp,
     Peer,
@@ -237,7 +237,7 @@ def test_the_same_instance_that_is_elsewhere_now_has_moved() -> None:
 def test_the_cluster_says_bye_to_all_when_it_stops() -> None:
     edge = Edge()
     connections = [edge.login("a"), edge.login("b"), edge.connect()]
-    edge.feed(Received(COORDINATOR_PEER, Drain()))
+    edge.feed(Received(COORDINATOR_PEER, DisconnectClients()))
     assert [edge.bye(connection).code for connection in connections] == ["shutdown"] * 3
     early = edge.connect()
     edge.say(early, hello("a"))

@@ -16,11 +16,11 @@ from cluster.messages import (
     ClientFree,
     ClientFull,
     CloseClient,
-    Drained,
     Instruction,
     PauseClient,
     Publications,
     ResumeClient,
+    RoundEnded,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.wire import frames
@@ -44,7 +44,7 @@ def bad_requests(count: int) -> list[frames.Frame]:
 def rounds(edge: Edge, most: int = 10_000) -> int:
     """Drain until the state machine stops requesting another turn; return the number of rounds."""
     for number in range(1, most):
-        if Again() not in edge.feed(Drained()):
+        if Again() not in edge.feed(RoundEnded()):
             return number
     raise AssertionError("it never comes to rest")
 
@@ -57,7 +57,7 @@ def test_a_flood_of_requests_takes_turns_with_the_others() -> None:
     assert 0 < first < 100, "one turn is far from all of it"
     assert PauseClient(loud) in out
     edge.say(quiet, publish(1))
-    out = edge.feed(Drained())
+    out = edge.feed(RoundEnded())
     assert [type(message) for _, message in edge.to_peers()] == [Publications], "who is not behind does not wait"
     assert Again() in out
     assert ResumeClient(loud) not in out
@@ -87,7 +87,7 @@ def test_a_client_is_read_again_when_it_has_caught_up() -> None:
     assert PauseClient(loud) in flood(edge, loud, *bad_requests(100))
     out: list[Instruction] = []
     while not out or Again() in out:
-        out = edge.feed(Drained())
+        out = edge.feed(RoundEnded())
     assert ResumeClient(loud) in out
     edge.say(loud, frames.Unsubscribe(7, 7))
     assert frames.Done(7) in edge.heard(loud)
@@ -147,7 +147,7 @@ def test_changes_under_way_are_bounded_over_all_clients() -> None:
     rounds(edge)
     assert edge.machine.gauges()["changes_underway"] == CHANGES_IN_FLIGHT
     flood(edge, second, publish(1), frames.Subscribe(1, 1, "a > 1", "block"), publish(2))
-    assert Again() not in edge.feed(Drained()), "nothing to do until a matcher answers"
+    assert Again() not in edge.feed(RoundEnded()), "nothing to do until a matcher answers"
     published = [run for _, message in edge.sent if isinstance(message, Publications) for run in message.runs]
     assert [run.first_sequence for run in published] == [1], "a publication does not overtake the change before it"
     for _ in range(3):
@@ -212,7 +212,7 @@ def test_who_does_not_read_gets_no_notifications_until_it_does() -> None:
     edge.deliver((1, 1, [(edge.session_number(deaf), [1])]))
     edge.drain()
     assert edge.heard(deaf) == []
-    out = [*edge.feed(ClientFree(deaf)), *edge.feed(Drained())]
+    out = [*edge.feed(ClientFree(deaf)), *edge.feed(RoundEnded())]
     assert ResumeClient(deaf) in out
     (notify,) = edge.heard(deaf)
     assert isinstance(notify, frames.Notify)
@@ -255,7 +255,7 @@ def test_a_bad_frame_in_the_middle_of_a_backlog_ends_the_connection_there() -> N
     rounds(edge)
     assert edge.bye(loud).code == "malformed"
     assert not any(isinstance(message, Publications) for _, message in edge.to_peers())
-    assert edge.feed(Drained()) == []
+    assert edge.feed(RoundEnded()) == []
 
 
 def test_goodbye_behind_a_backlog_is_a_clean_end() -> None:
@@ -264,7 +264,7 @@ def test_goodbye_behind_a_backlog_is_a_clean_end() -> None:
     flood(edge, loud, *bad_requests(100), publish(1), frames.Goodbye(), frames.Pong())
     out: list[Instruction] = []
     while CloseClient(loud) not in out:
-        out = edge.feed(Drained())
+        out = edge.feed(RoundEnded())
     assert any(isinstance(message, Publications) for _, message in edge.to_peers())
     assert loud not in edge.machine.parts.table.connections
 

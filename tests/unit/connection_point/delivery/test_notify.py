@@ -10,7 +10,16 @@ from msgspec.structs import replace
 
 from cluster.config import Config
 from cluster.connection_point.delivery.notification_writer import DROP_REPORT_MS
-from cluster.messages import COORDINATOR_PEER, EXIT_POINT, ClientFree, ClientFull, Delivered, Drain, Peer, Received
+from cluster.messages import (
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    ClientFree,
+    ClientFull,
+    Delivered,
+    DisconnectClients,
+    Peer,
+    Received,
+)
 from cluster.wire import frames
 from tests.support.cluster.connection_point import NOW_US, Edge, deliver, publish, small_config
 from tests.unit.connection_point.delivery.notify_support import listening, sequences_of, tokens_of
@@ -410,7 +419,7 @@ def test_drops_are_told_before_a_change_is_answered_and_before_the_end() -> None
     assert edge.heard(connection) == [frames.Dropped("drop_oldest", 1, [(0, 1)]), frames.Done(9)]
     edge.deliver(*rows(session, 8))
     edge.drain()
-    edge.feed(Received(COORDINATOR_PEER, Drain()))
+    edge.feed(Received(COORDINATOR_PEER, DisconnectClients()))
     dropped, bye = edge.heard(connection)
     assert dropped == frames.Dropped("drop_newest", 1, [(0, 1)])
     assert isinstance(bye, frames.Bye)

@@ -7,12 +7,12 @@ import pytest
 from cluster.messages import (
     COORDINATOR_PEER,
     AboutHandover,
-    BringSession,
     DurableEnded,
     DurableHomes,
     FindHome,
     LaneUp,
     MoveClients,
+    PrepareMove,
     Received,
     Serve,
 )
@@ -128,7 +128,7 @@ def test_an_answer_of_each_coordinator_lets_a_client_in_once() -> None:
 def brought(bench: Bench, *, frozen: bool, handover: int = 1) -> list[str]:
     """Simulate the other connection point transferring a session here; return all the replies."""
     words = []
-    content = BringSession(handover, "lab", frozen, 100, [(0, "a > 1", "block", b"")])
+    content = PrepareMove(handover, "lab", frozen, 100, [(0, "a > 1", "block", b"")])
     bench.feed(from_peer(bench.machine, OTHER, content))
     for _ in range(3):
         sent = bench.to_peers()

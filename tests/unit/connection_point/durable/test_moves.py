@@ -13,16 +13,16 @@ from cluster.connection_point import channel
 from cluster.coordinator.sessions import SessionRegistry
 from cluster.messages import (
     AboutHandover,
-    BringSession,
+    CancelMove,
     Deliver,
     DurableEnded,
     DurableHomes,
     DurableMoved,
     EpochEnd,
     FindHome,
-    HandSession,
-    KeepSession,
     Peer,
+    PrepareMove,
+    TransferSession,
 )
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import LEAVER, OTHER, Tap, durable, publish, take
@@ -81,12 +81,12 @@ async def test_a_session_of_many_pieces() -> None:
 async def test_a_target_that_is_taken_back_leaves_the_session_where_it_is() -> None:
     async with LocalCluster(connection_points=2) as local, leaving(local) as (publisher, client):
         tap = Tap(local)
-        tap.at[BringSession] = lambda: False  # lost
+        tap.at[PrepareMove] = lambda: False  # lost
         operation = await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: not tap.at)
         await local.admin.abort()
         assert (await local.admin.wait(operation["number"]))["state"] == "aborted"
-        await until(lambda: any(isinstance(one, KeepSession) for one in tap.seen))
+        await until(lambda: any(isinstance(one, CancelMove) for one in tap.seen))
         await finished(local, publisher, client)
         homes = machine_of(local, LEAVER).gauges()
         assert homes["durable_sessions"] == 1
@@ -102,8 +102,8 @@ async def test_nothing_is_handed_over_before_all_has_come_that_was_matched() -> 
         await until(lambda: any(isinstance(message, Deliver) for *_, message in tap.held or []))
         operation = await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: any(isinstance(message, EpochEnd) for *_, message in tap.held or []))
-        assert any(isinstance(one, BringSession) for one in tap.seen)
-        assert not any(isinstance(one, HandSession) for one in tap.seen), "its last notification is on its way"
+        assert any(isinstance(one, PrepareMove) for one in tap.seen)
+        assert not any(isinstance(one, TransferSession) for one in tap.seen), "its last notification is on its way"
         tap.let_go()
         local._schedule()
         await publishing
@@ -141,7 +141,7 @@ async def abandoned_copy(local):
     tap.lost = LEAVER.slot
     operation = await local.admin.scale(connection_points=1, wait=False)
     await until(lambda: tap.dropped)
-    tap.at[KeepSession] = lambda: False
+    tap.at[CancelMove] = lambda: False
     await local.admin.abort()
     await local.admin.wait(operation["number"])
     await until(lambda: not tap.at)
@@ -193,22 +193,22 @@ async def crashed(peer: Peer, at: type) -> None:
 
 @simulated
 async def test_the_former_home_dies_while_it_brings() -> None:
-    await crashed(LEAVER, BringSession)
+    await crashed(LEAVER, PrepareMove)
 
 
 @simulated
 async def test_the_next_home_dies_while_it_is_brought() -> None:
-    await crashed(OTHER, BringSession)
+    await crashed(OTHER, PrepareMove)
 
 
 @simulated
 async def test_the_former_home_dies_while_it_hands_over() -> None:
-    await crashed(LEAVER, HandSession)
+    await crashed(LEAVER, TransferSession)
 
 
 @simulated
 async def test_the_next_home_dies_while_it_takes_over() -> None:
-    await crashed(OTHER, HandSession)
+    await crashed(OTHER, TransferSession)
 
 
 def test_the_coordinator_knows_the_home_while_two_have_the_session() -> None:
@@ -243,7 +243,7 @@ async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_disca
 
         parts.session_sender.flushed = expire_before_the_write
         await local.admin.scale(connection_points=1)
-        assert [type(one) for one in tap.seen if isinstance(one, HandSession | KeepSession)] == [KeepSession]
+        assert [type(one) for one in tap.seen if isinstance(one, TransferSession | CancelMove)] == [CancelMove]
 
 
 @simulated
@@ -275,7 +275,7 @@ async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_f
         with patch.object(sender._channel, "send") as send:
             for slot in (hand.receiver, former):
                 sender.received(slot, AboutHandover(hand.handover - 1, client_id, "held"))
-        send.assert_called_once_with(former, KeepSession(hand.handover - 1, client_id))
+        send.assert_called_once_with(former, CancelMove(hand.handover - 1, client_id))
 
 
 @simulated

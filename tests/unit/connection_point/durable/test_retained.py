@@ -9,7 +9,7 @@ import msgpack
 from cluster.config import Durable
 from cluster.connection_point.durable import RESERVED
 from cluster.connection_point.retained.initial import Initial, admitted
-from cluster.messages import CONNECTION_POINT, Peer, ValidPublication
+from cluster.messages import CONNECTION_POINT, Peer, RetainedPublication
 from cluster.testing import LocalCluster
 from cluster.wire.frames import GIVEN, REDELIVERED
 from cluster.wire.sequences import Ranges
@@ -22,9 +22,9 @@ from tests.support.waiting import until
 P = ("p", 3)
 
 
-def valid(*sequences: int, settled: bool = True) -> list[ValidPublication]:
+def valid(*sequences: int, settled: bool = True) -> list[RetainedPublication]:
     """Return valid publications from publisher P with these sequence numbers."""
-    return [ValidPublication(*P, one, 7, None, None, settled, msgpack.packb({"n": one})) for one in sequences]
+    return [RetainedPublication(*P, one, 7, None, None, settled, msgpack.packb({"n": one})) for one in sequences]
 
 
 def served(config: Durable = BIG, number: int = 0) -> tuple[Home, Initial]:

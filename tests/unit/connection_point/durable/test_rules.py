@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cluster.connection_point.journal import SaveFold, SaveSession
+from cluster.connection_point.journal import SaveRule, SaveSession
 from cluster.errors import RefusedError
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import HOME, QUICK, durable, publish
@@ -99,7 +99,7 @@ async def test_nothing_is_left_on_disk_of_a_closed_subscription() -> None:
 def newer_format(saved):
     """Return a write that gives a saved row a format unknown to this release."""
     key = next(key for key, _, _ in saved.folds[0] if key.startswith(b"r"))
-    return SaveFold(saved.session, 0, [], [(key, 0, msgspec.msgpack.encode([99, 0, 0, 0]))])
+    return SaveRule(saved.session, 0, [], [(key, 0, msgspec.msgpack.encode([99, 0, 0, 0]))])
 
 
 def older_release(saved):

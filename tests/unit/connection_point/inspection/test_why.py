@@ -14,7 +14,7 @@ import pytest
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config, Flow, Layers
-from cluster.connection_point.delivery.queue.outbox import Chunk, Outbox
+from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
 from cluster.connection_point.delivery.queue.recent import CHUNK_BYTES, FRAMES, Recent
 from cluster.coordinator.queries import ANSWER_MS, OPEN_MAX
 from cluster.errors import KittiwakeError, RejectedError
@@ -127,7 +127,7 @@ def test_frames_taken_in_tell_when_and_whose() -> None:
 
 
 def test_a_queue_tells_what_waits_and_whether_more_may_go() -> None:
-    outbox = Outbox(window=3, flight_bytes=100, queue_messages=10, queue_bytes=10_000, frame_bytes=4096)
+    outbox = MemoryQueue(window=3, flight_bytes=100, queue_messages=10, queue_bytes=10_000, frame_bytes=4096)
     assert outbox.has_credit()
     outbox.push(chunk(("p", 1, [0]), payload=b"x" * 200))
     outbox.push(chunk(("p", 2, [0]), ("p", 3, [0])))

@@ -17,7 +17,7 @@ from cluster.messages import (
     Commit,
     Deliver,
     Delivered,
-    Drain,
+    DisconnectClients,
     Emptied,
     EpochDone,
     EpochEnd,
@@ -255,7 +255,7 @@ def test_where_nobody_is_it_is_empty_at_once() -> None:
 def test_those_that_stay_are_disconnected_in_the_end() -> None:
     edge, (client,) = logged_in(1)
     tell(edge, MoveClients(["host:1"], 1))
-    assert (COORDINATOR_PEER, "Emptied") in tell(edge, Drain(), drains=True)
+    assert (COORDINATOR_PEER, "Emptied") in tell(edge, DisconnectClients(), drains=True)
     assert edge.bye(client).code == "shutdown"
 
 

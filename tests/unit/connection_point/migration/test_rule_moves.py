@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from cluster.connection_point import channel
-from cluster.messages import EXIT_POINT, Acknowledge, FoldsTaken, HandFolds, Peer
+from cluster.messages import EXIT_POINT, Acknowledge, Peer, RulesTaken, TransferRules
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, publish
@@ -44,7 +44,7 @@ async def summing(config=TWO, initial="valid"):
         yield local, publisher, summed
 
 
-@pytest.mark.parametrize("lost", [None, HandFolds, FoldsTaken])
+@pytest.mark.parametrize("lost", [None, TransferRules, RulesTaken])
 @simulated
 async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypatch) -> None:
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 10)
@@ -96,7 +96,7 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 1 << 60)
     async with summing(config) as (local, publisher, summed):
         tap = Tap(local)
-        tap.at[HandFolds] = lambda: False
+        tap.at[TransferRules] = lambda: False
         await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: not tap.at)
         await publish(publisher, *[1] * 50)
@@ -113,11 +113,11 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
 def test_a_state_is_taken_from_the_same_client_alone(other, state) -> None:
     edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
     session = edge.machine.parts.table.by_client_id[KNOWING.client_id]
-    piece = HandFolds(7, session.key, session.client_id, session.instance, b"abc")
+    piece = TransferRules(7, session.key, session.client_id, session.instance, b"abc")
     edge.machine.parts.fold_moves.receive(0, msgspec.structs.replace(piece, **other))
     assert session.rules.coming.state == state
     edge.drain()
-    assert relayed(edge.to_peers()) == [FoldsTaken(7)]
+    assert relayed(edge.to_peers()) == [RulesTaken(7)]
 
 
 @pytest.mark.parametrize("successor", [-1, 2**63, 2**64 - 1])

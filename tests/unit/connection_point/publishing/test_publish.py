@@ -19,7 +19,7 @@ def test_frames_of_one_round_go_out_as_runs_of_one_message() -> None:
     edge.say(first, publish(1, 2, no2=45.0))
     edge.say(second, publish(7, 1, no2=1))
     edge.say(first, publish(3, 1, no2=2))
-    assert edge.to_peers() == [], "publications are gathered until Drained"
+    assert edge.to_peers() == [], "publications are gathered until RoundEnded"
     edge.drain()
     ((peer, message),) = edge.to_peers()
     assert peer == ACCESS

@@ -8,17 +8,17 @@ from cluster.config import Config
 from cluster.language import encode_normal, parse
 from cluster.messages import (
     COORDINATOR_PEER,
-    AboutValid,
+    AboutRetained,
     Event,
-    FindValid,
-    FoundValid,
+    FindRetained,
+    FoundRetained,
     Instruction,
     JournalRestored,
     Received,
+    RetainedPublication,
     Store,
     Stored,
     Tick,
-    ValidPublication,
 )
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import frames
@@ -82,20 +82,20 @@ class Bench(Edge):
     def publish(self, client: int, first: int, count: int = 1, *, for_ms: int = MINUTE_MS) -> None:
         self.say(client, frames.Publish(first, 1, *packed(*[{"a": 1}] * count), for_ms))
 
-    def ask(self, content: AboutValid) -> None:
+    def ask(self, content: AboutRetained) -> None:
         """Deliver a request from the other connection point."""
         self.feed(from_peer(self.machine, OTHER, content))
         self.drain()
 
-    def told(self) -> list[AboutValid]:
+    def told(self) -> list[AboutRetained]:
         """Return the messages sent to the other connection point since the last call."""
         return relayed(self.to_peers())
 
-    def valid(self) -> list[ValidPublication]:
+    def valid(self) -> list[RetainedPublication]:
         """Return the valid publications stored here, as a query from the other connection point sees them."""
         self.told()
-        self.ask(FindValid(99, None, EVERYTHING))
+        self.ask(FindRetained(99, None, EVERYTHING))
         (found,) = self.told()
-        assert isinstance(found, FoundValid)
+        assert isinstance(found, FoundRetained)
         assert found.ended
         return found.publications

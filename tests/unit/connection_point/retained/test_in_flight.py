@@ -11,7 +11,7 @@ from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.retained.in_flight import InFlight
 from cluster.connection_point.retained.initial import WAIT_MS, Initial
 from cluster.connection_point.retained.searches import Searches
-from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Send, ValidPublication
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, RetainedPublication, Send
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
@@ -179,7 +179,7 @@ def waiting_for(sequence, key="door"):
     """Return a tracker with the sequences 1 to 5 in flight, and the list to which the delayed action appends."""
     in_flight, calls = InFlight(), []
     in_flight.add(1, ORIGIN, 1, 5, now_ms=100)
-    found = ValidPublication(*ORIGIN, sequence, 0, None, None, False, b"\x80", key)
+    found = RetainedPublication(*ORIGIN, sequence, 0, None, None, False, b"\x80", key)
     in_flight.when_delivered([found], lambda: calls.append(sequence))
     return in_flight, calls
 

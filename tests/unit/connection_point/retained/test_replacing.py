@@ -14,16 +14,16 @@ from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.replacing import NOBODY
 from cluster.messages import (
     FindKeys,
-    FindValid,
+    FindRetained,
     FoundKeys,
-    FoundValid,
+    FoundRetained,
     KeyHolder,
-    ReplacedValid,
-    ReplaceValid,
-    TakenValid,
-    TakeValid,
+    ReplacedRetained,
+    ReplaceRetained,
+    RetainedPublication,
+    TakenRetained,
+    TakeRetained,
     Tick,
-    ValidPublication,
 )
 from cluster.testing import LocalCluster
 from cluster.wire import frames
@@ -124,8 +124,8 @@ async def test_what_can_be_no_key_is_refused_at_once() -> None:
             await client.unpublish()
 
 
-def keyed(number: int, version: int, *, publisher: str = "p", key: str = "k") -> ValidPublication:
-    return ValidPublication(publisher, 1, number, NOW_US, None, None, True, packed({"a": number})[1], key, version)
+def keyed(number: int, version: int, *, publisher: str = "p", key: str = "k") -> RetainedPublication:
+    return RetainedPublication(publisher, 1, number, NOW_US, None, None, True, packed({"a": number})[1], key, version)
 
 
 def test_nobody_is_given_what_is_undecided_and_who_searches_waits() -> None:
@@ -136,15 +136,15 @@ def test_nobody_is_given_what_is_undecided_and_who_searches_waits() -> None:
     (question,) = bench.told()
     assert isinstance(question, FindKeys)
     assert question.keys == ["k"]
-    bench.ask(FindValid(7, None, EVERYTHING))
+    bench.ask(FindRetained(7, None, EVERYTHING))
     assert bench.told() == []
     bench.ask(FoundKeys(question.query, 900 << 11, []))
     bench.sync()
-    replace, found = sorted(bench.told(), key=lambda one: isinstance(one, FoundValid))
-    assert isinstance(replace, ReplaceValid)
+    replace, found = sorted(bench.told(), key=lambda one: isinstance(one, FoundRetained))
+    assert isinstance(replace, ReplaceRetained)
     ((key, version, *place),) = replace.claims
     assert (key, version, place) == ("k", 901 << 11, ["lab", 5, 2])
-    assert isinstance(found, FoundValid)
+    assert isinstance(found, FoundRetained)
     assert [one.sequence for one in found.publications] == [1, 2]
 
 
@@ -161,9 +161,9 @@ def test_a_publisher_is_told_when_all_others_have_replaced_and_not_before() -> N
     assert bench.told() == [], "others are told when it is on disk"
     bench.sync()
     (replace,) = bench.told()
-    assert isinstance(replace, ReplaceValid)
+    assert isinstance(replace, ReplaceRetained)
     assert not any(isinstance(one, frames.Acknowledged) for one in bench.heard(client))
-    bench.ask(ReplacedValid(replace.query, []))
+    bench.ask(ReplacedRetained(replace.query, []))
     bench.sync()
     assert [one.upto for one in bench.heard(client) if isinstance(one, frames.Acknowledged)] == [1]
 
@@ -177,9 +177,9 @@ def test_who_may_not_replace_everything_asks_again_if_something_is_replaced_mean
     bench.drain()
     (question,) = bench.told()
     assert isinstance(question, FindKeys)
-    bench.ask(ReplaceValid(7, [("k", 5 << 11, "p", 1, 3)]))
+    bench.ask(ReplaceRetained(7, [("k", 5 << 11, "p", 1, 3)]))
     bench.sync()
-    assert bench.told() == [ReplacedValid(7, [])]
+    assert bench.told() == [ReplacedRetained(7, [])]
     bench.ask(FoundKeys(question.query, 0, []))
     (again,) = bench.told()
     assert isinstance(again, FindKeys)
@@ -193,7 +193,7 @@ def test_who_may_not_replace_everything_asks_again_if_something_is_replaced_mean
 @pytest.mark.parametrize("still_there", [True, False])
 def test_what_is_handed_over_is_taken_if_it_was_not_replaced_on_its_way(still_there: bool) -> None:
     bench = Bench(others=True)
-    bench.ask(TakeValid(7, [keyed(3, 5 << 11)]))
+    bench.ask(TakeRetained(7, [keyed(3, 5 << 11)]))
     (question,) = bench.told()
     assert isinstance(question, FindKeys), "it is not said to be taken yet"
     holders = [("k", KeyHolder(5 << 11, "p", 1, 3))] if still_there else []
@@ -201,9 +201,9 @@ def test_what_is_handed_over_is_taken_if_it_was_not_replaced_on_its_way(still_th
     bench.sync()
     if still_there:
         (replace,) = bench.told()
-        assert isinstance(replace, ReplaceValid)
-        bench.ask(ReplacedValid(replace.query, []))
-    assert bench.told() == [TakenValid(7, True)]
+        assert isinstance(replace, ReplaceRetained)
+        bench.ask(ReplacedRetained(replace.query, []))
+    assert bench.told() == [TakenRetained(7, True)]
     assert len(bench.valid()) == still_there
 
 
@@ -229,8 +229,8 @@ def test_a_claim_that_a_crash_has_cut_off_is_completed_with_its_version() -> Non
     (replace,) = bench.told()
     after = bench.again()
     after.feed(Tick(START_MS + RETRANSMIT_MS))
-    assert isinstance(replace, ReplaceValid)
-    assert [one.claims for one in after.told() if isinstance(one, ReplaceValid)] == [replace.claims]
+    assert isinstance(replace, ReplaceRetained)
+    assert [one.claims for one in after.told() if isinstance(one, ReplaceRetained)] == [replace.claims]
 
 
 def test_an_older_one_is_not_given_after_a_newer_one() -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from cluster.config import ValidSettings
 from cluster.connection_point.retained.replacing import Replacing
-from cluster.connection_point.retained.store import Kept, ValidPublications
-from cluster.messages import ReplaceValid
+from cluster.connection_point.retained.store import RetainedEntry, RetainedStore
+from cluster.messages import ReplaceRetained
 
 
 class Pair:
@@ -17,7 +17,7 @@ class Pair:
 
     def __init__(self):
         self.in_flight = []
-        self.stores = [ValidPublications(ValidSettings(), lambda _: None) for _ in range(2)]
+        self.stores = [RetainedStore(ValidSettings(), lambda _: None) for _ in range(2)]
         self.points = [self._point(slot) for slot in range(2)]
 
     def _point(self, slot):
@@ -31,7 +31,7 @@ class Pair:
     def publish(self, slot, publisher, permits=None, **sequences):
         keys = {key: (publisher, 1, sequence) for key, sequence in sequences.items()}
         for key, place in keys.items():
-            self.stores[slot].add(place, Kept(0, None, None, True, b"\x80", key=key, decided=False))
+            self.stores[slot].add(place, RetainedEntry(0, None, None, True, b"\x80", key=key, decided=False))
         self.points[slot].claim(keys, permits=permits)
 
     def take(self):
@@ -67,7 +67,7 @@ class Pair:
 def test_an_earlier_one_does_not_win_when_the_later_one_is_replaced_before_its_claim_is_complete():
     pair = Pair()
     pair.publish(1, "p", k=30)
-    held = pair.run(ReplaceValid)
+    held = pair.run(ReplaceRetained)
     pair.publish(0, "third", k=1)
     pair.run()
     pair.publish(0, "p", k=18)
@@ -83,7 +83,7 @@ def test_an_earlier_one_does_not_win_with_an_answer_from_before_the_later_one_ar
     pair.deliver(pair.take())
     answer = pair.take()
     pair.publish(1, "p", k=30)
-    held = pair.run(ReplaceValid)
+    held = pair.run(ReplaceRetained)
     pair.publish(0, "third", k=1)
     pair.run()
     pair.deliver(answer)
@@ -108,7 +108,7 @@ def test_an_earlier_one_is_valid_if_the_later_one_is_lost_in_a_crash():
     pair.take()
     pair.publish(0, "p", k=18)
     pair.run()
-    pair.stores[1] = ValidPublications(ValidSettings(), lambda _: None)
+    pair.stores[1] = RetainedStore(ValidSettings(), lambda _: None)
     pair.points[1] = pair._point(1)
     assert pair.winners() == [("k", "p", 18)]
 

@@ -9,9 +9,9 @@ import pytest
 from cluster.config import Config, Layers
 from cluster.connection_point.journal import (
     Recovered,
-    RemoveValid,
+    RemoveRetained,
     RemoveWithdrawal,
-    SaveValid,
+    SaveRetained,
     SaveWithdrawal,
 )
 from cluster.connection_point.retained import store
@@ -21,16 +21,16 @@ from cluster.messages import (
     EXIT_POINT,
     Acknowledge,
     Emptied,
-    FindValid,
+    FindRetained,
     MoveClients,
     Peer,
     Received,
-    TakenValid,
-    TakeValid,
+    RetainedPublication,
+    TakenRetained,
+    TakeRetained,
     Tick,
-    ValidPublication,
-    WithdrawnValid,
-    WithdrawValid,
+    WithdrawnRetained,
+    WithdrawRetained,
 )
 from cluster.testing import LocalCluster
 from cluster.wire import frames
@@ -58,8 +58,8 @@ def test_what_is_valid_is_acknowledged_when_it_is_on_disk() -> None:
     bench.acknowledge(bench.key(client), 2)
     bench.drain()
     one, two = bench.disk.asked()
-    assert one == SaveValid("lab", 5, 1, NOW_US, NOW_US + 1000 * MINUTE_MS, True, packed({"a": 1})[1])
-    assert isinstance(two, SaveValid)
+    assert one == SaveRetained("lab", 5, 1, NOW_US, NOW_US + 1000 * MINUTE_MS, True, packed({"a": 1})[1])
+    assert isinstance(two, SaveRetained)
     assert bench.heard(client) == []
     bench.sync()
     (acknowledged,) = bench.heard(client)
@@ -181,7 +181,7 @@ def test_a_question_with_what_is_no_filter_is_a_broken_invariant() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS)
     with pytest.raises(AssertionError, match="connection point 1 asks with not a normal form: "):
-        bench.ask(FindValid(7, None, b"\xc1"))
+        bench.ask(FindRetained(7, None, b"\xc1"))
     assert [one.sequence for one in bench.valid()] == [1], "nothing is left of that question"
 
 
@@ -207,7 +207,7 @@ def test_a_withdrawal_is_told_when_it_is_on_disk_and_outlives_the_incarnation() 
     client = kept(bench, MINUTE_MS)
     bench.say(client, frames.Unpublish(7, 5, 1))
     bench.drain()
-    assert set(bench.disk.asked()) == {RemoveValid("lab", 5, 1), SaveWithdrawal("lab", 5, 1)}
+    assert set(bench.disk.asked()) == {RemoveRetained("lab", 5, 1), SaveWithdrawal("lab", 5, 1)}
     assert bench.heard(client) == []
     bench.sync()
     assert bench.heard(client) == [frames.Done(7)]
@@ -243,16 +243,16 @@ def test_other_connection_points_are_told_when_it_is_on_disk() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS)
     bench.told()
-    bench.ask(WithdrawValid(3, "lab", None, 1))
+    bench.ask(WithdrawRetained(3, "lab", None, 1))
     assert bench.told() == []
     bench.sync()
-    assert bench.told() == [WithdrawnValid(3, [5])]
-    handed = ValidPublication("p", 2**64 - 1, 4, NOW_US, NOW_US + 10**9, 500, False, packed({"a": 1})[1])
-    bench.ask(TakeValid(4, [handed]))
+    assert bench.told() == [WithdrawnRetained(3, [5])]
+    handed = RetainedPublication("p", 2**64 - 1, 4, NOW_US, NOW_US + 10**9, 500, False, packed({"a": 1})[1])
+    bench.ask(TakeRetained(4, [handed]))
     assert bench.told() == []
-    bench.ask(TakeValid(4, [handed]))  # asked again, as the answer is late
+    bench.ask(TakeRetained(4, [handed]))  # asked again, as the answer is late
     bench.sync()
-    assert bench.told() == [TakenValid(4, True)] * 2
+    assert bench.told() == [TakenRetained(4, True)] * 2
     after = bench.again(NOW_US + 10**9 - 400_000)
     assert [(one.publisher, one.instance, one.left_ms, one.settled) for one in after.valid()] == [
         ("p", 2**64 - 1, 400, False)
@@ -266,9 +266,9 @@ def test_who_leaves_has_nothing_on_disk_that_others_have() -> None:
     bench.drain()
     bench.feed(Received(COORDINATOR_PEER, MoveClients(["there"], 6)))
     (handed,) = bench.told()
-    assert isinstance(handed, TakeValid)
+    assert isinstance(handed, TakeRetained)
     assert [one.sequence for one in handed.publications] == [1, 2]
-    bench.ask(TakenValid(handed.query, True))
+    bench.ask(TakenRetained(handed.query, True))
     assert not any(isinstance(message, Emptied) for _, message in bench.to_peers())
     bench.sync()
     assert bench.disk.read() == Recovered([], [], [], [])

@@ -3,10 +3,10 @@
 from cluster.config import Config
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.machine import ConnectionPoint
-from cluster.connection_point.rules.rule_resumption import FoldResumption
+from cluster.connection_point.rules.rule_resumption import RuleResumption
 
 
 def test_a_slot_that_returns_empty_has_no_outage_for_the_rules_that_move_to_it():
     parts = ConnectionPoint(0, 1, Config()).parts
-    FoldResumption(parts.table, parts.folds, parts.divisions).restore(Recovered([], [], [], [], listening_us=7))
+    RuleResumption(parts.table, parts.folds, parts.divisions).restore(Recovered([], [], [], [], listening_us=7))
     assert not parts.folds.away_since_us

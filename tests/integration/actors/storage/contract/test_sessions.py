@@ -16,7 +16,15 @@ from actors.storage.session_stores import delete_sessions, open_sessions, read_d
 from actors.storage.waiting import StoreWait, must_wait
 from cluster.connection_point import journal
 from cluster.connection_point.durable.losses import dead_letter
-from cluster.connection_point.journal import Append, DeadLetter, Discard, Recovered, SaveSession, SaveSubscription, Took
+from cluster.connection_point.journal import (
+    Append,
+    DeadLetter,
+    Discard,
+    Recovered,
+    SaveSession,
+    SaveSubscription,
+    SaveWatermark,
+)
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
 from tests.integration.actors.storage.contract.sessions_support import opened, random_writes, saved
@@ -60,25 +68,25 @@ def test_the_least_recently_active_publishers_are_forgotten(config, monkeypatch)
     for module in (session_store, postgres_sessions):
         monkeypatch.setattr(module, "TOOK_KEPT", 200)
     with opened(config) as store:
-        store.write([Took(f"p{n}", 1, 1) for n in range(300)])
-        store.write([Took("p0", 1, 2)])
-    assert saved(config).took == [*(Took(f"p{n}", 1, 1) for n in range(101, 300)), Took("p0", 1, 2)]
+        store.write([SaveWatermark(f"p{n}", 1, 1) for n in range(300)])
+        store.write([SaveWatermark("p0", 1, 2)])
+    assert saved(config).took == [*(SaveWatermark(f"p{n}", 1, 1) for n in range(101, 300)), SaveWatermark("p0", 1, 2)]
 
 
 def test_a_running_connection_point_does_not_collect_publishers_without_end(proxied, monkeypatch):
     monkeypatch.setattr(postgres_sessions, "TOOK_KEPT", 20)
     with opened(proxied) as store, closing(Postgres(proxied)) as postgres:
         for batch in range(15):
-            store.write([Took("p", 7 * batch + n, 1) for n in range(7)])
+            store.write([SaveWatermark("p", 7 * batch + n, 1) for n in range(7)])
         assert 20 <= postgres.run(("SELECT count(*) FROM took", ()))[0][0] <= 40
-    assert saved(proxied).took == [Took("p", n, 1) for n in range(85, 105)]
+    assert saved(proxied).took == [SaveWatermark("p", n, 1) for n in range(85, 105)]
 
 
 def test_an_open_file_does_not_collect_publishers_without_end(tmp_path, monkeypatch):
     monkeypatch.setattr(session_store, "TOOK_KEPT", 20)
     with closing(session_store.SessionFiles(tmp_path, 0, 1024)) as store:
         for batch in range(15):
-            store.write([Took("p", 7 * batch + n, 1) for n in range(7)])
+            store.write([SaveWatermark("p", 7 * batch + n, 1) for n in range(7)])
         assert 20 <= len(store.read().took) <= 40
 
 
@@ -86,7 +94,7 @@ def test_deleting_a_publisher_creates_no_database(tmp_path):
     with closing(session_store.SessionFiles(tmp_path, 0, 1024)) as store:
         store.write([journal.RemovePublisher("p", 1)])
         assert list(tmp_path.iterdir()) == []
-        store.write([Took("p", 1, 1)])
+        store.write([SaveWatermark("p", 1, 1)])
         store.write([journal.RemovePublisher("p", 1)])
         assert store.read() == EMPTY
 
@@ -207,7 +215,10 @@ def test_the_number_of_statements_does_not_grow_with_the_batch(proxied, monkeypa
     with opened(proxied) as store:
         monkeypatch.setattr(Ownership, "write", lambda _, *statements: counts.append(len(statements)))
         for size in (1, 500):
-            kinds = [(SaveSession(n, b""), Append(n, 2, 2, b""), Discard(n, 1), Took("p", n, 1)) for n in range(size)]
+            kinds = [
+                (SaveSession(n, b""), Append(n, 2, 2, b""), Discard(n, 1), SaveWatermark("p", n, 1))
+                for n in range(size)
+            ]
             store.write([write for writes in kinds for write in writes])
     assert counts == [4, 4]
 
