@@ -365,23 +365,23 @@ async def start_cluster(
             first = await replacement.warm_up(coordinator, planned)
             progress.step("waiting for the old cluster to stop")
             predecessor, replacement.is_switching = replacement.predecessor, True
-        patience_s = config.ray.start_timeout_s
-        async with asyncio.timeout(patience_s):
+        timeout_s = config.ray.start_timeout_s
+        async with asyncio.timeout(timeout_s):
             address = await coordinator.start.remote(fresh, first, awaited, predecessor)
         run = RunFile(
             config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
         )
         admin = admin_of(run, config=config)
         if users is not None:
-            await users.begin(admin, patience_s)  # over a lane, because data sent through Ray is more exposed
+            await users.begin(admin, timeout_s)  # over a lane, because data sent through Ray is more exposed
         seen: object = None
-        async with asyncio.timeout(patience_s) as limit:
+        async with asyncio.timeout(timeout_s) as limit:
             while (status := await coordinator.status.remote())["state"] != "serving" or _awaits_users(status):
                 if failures := await coordinator.failures.remote():
                     raise KittiwakeError(f"a role did not start: {failures[0]}")
                 progress.step(_pending_step(status))
                 if seen != (seen := (status["loaded"], progress.what)):
-                    limit.reschedule(asyncio.get_running_loop().time() + patience_s)
+                    limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
                 await asyncio.sleep(POLL_S)
     except TimeoutError as error:
         what = f"the cluster is not up, and nothing has changed for {config.ray.start_timeout_s} s"

@@ -2,8 +2,9 @@
 
     uv run python -m bench.folds --matches 20000 --keys 100 --json
 
-Every rule processes the same readings, whose timestamps are 1 ms apart. The result is the CPU time of `RunningRule.take` and
-`RunningRule.advance` in the best of `--repeats` rounds. Attribute decoding is measured separately.
+Every rule processes the same readings, whose timestamps are 1 ms apart. The result is the CPU time of
+`RunningRule.take` and `RunningRule.advance` in the best of `--repeats` rounds. Attribute decoding is measured
+separately.
 
 `durable_us` is the CPU time in a durable session, which syncs the changed state to disk every `--commit` matches.
 `commit_ms` is the wall-clock time of a commit, and `durable_bytes` is the amount written per match. The baseline
@@ -97,34 +98,34 @@ def fold_all(
 
     The rule's clock is kept two seconds behind the readings.
     """
-    fold = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6), budget)
-    take, tick = fold.take, ROUND_US
+    running_rule = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6), budget)
+    take, tick = running_rule.take, ROUND_US
     for arrival, attributes in stream:
         now_us = arrival.time_us
         if now_us >= tick:
-            fold.advance(now_us - 2_000_000)
+            running_rule.advance(now_us - 2_000_000)
             tick += ROUND_US
         take(arrival, attributes, now_us)
-    return fold
+    return running_rule
 
 
 def bytes_per_key(rule: str, stream: Matches) -> int:
     """Return the bytes that evaluating a rule allocates per grouping key, or 0 if the rule has no keys."""
     tracemalloc.start()
-    fold = fold_all(rule, stream)
+    running_rule = fold_all(rule, stream)
     size = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
-    return round(size / len(fold.rows)) if fold.rows else 0
+    return round(size / len(running_rule.rows)) if running_rule.rows else 0
 
 
 def traced(rule: str, stream: Matches, budget: RuleBudget | None = None) -> tuple[int, int]:
     """Return the bytes that a rule holds at the end and at its peak, including the readings that it stores."""
     tracemalloc.start()
     copies = ((replace(one, payload=bytes(memoryview(one.payload))), attributes) for one, attributes in stream)
-    fold = fold_all(rule, copies, budget)
+    running_rule = fold_all(rule, copies, budget)
     sizes = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    fold.close()
+    running_rule.close()
     return sizes
 
 
@@ -156,12 +157,12 @@ def growth(keys: int, seed: int, repeats: int, names: list[str], *, trace: bool)
 
 def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveRule]:
     """Feed the readings to a rule evaluator (fold), and yield its state changes after every `count` readings."""
-    fold = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6))
-    recorder = RuleRecorder(fold)
+    running_rule = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6))
+    recorder = RuleRecorder(running_rule)
     for first in range(0, len(stream), count):
-        fold.advance(stream[first][0].time_us - 2_000_000)
+        running_rule.advance(stream[first][0].time_us - 2_000_000)
         for arrival, attributes in stream[first : first + count]:
-            fold.take(arrival, attributes, arrival.time_us)
+            running_rule.take(arrival, attributes, arrival.time_us)
         yield SaveRule(1, 0, *recorder.take())
 
 

@@ -36,7 +36,7 @@ from cluster.client import connect
 
 IN_FLIGHT = 100
 TRUCKS = 40
-PATIENCE_S = 120.0
+WAIT_LIMIT_S = 120.0
 COLUMNS = {"n": "bigint", "truck": "text", "temp": "float8"}
 GOALS = {"webhook": 1.0, "webhook, per truck": 1.0, "PostgreSQL": 0.2}
 
@@ -66,7 +66,7 @@ class Endpoint:
 
 async def repeated(measure: Callable[[int], Awaitable[float]], count: int, runs: int) -> list[float]:
     """Warm up with a fifth of the load, and return the rate of each run."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_LIMIT_S):
         await measure(count // 5)
         return [await measure(count) for _ in range(runs)]
 
@@ -85,7 +85,7 @@ async def webhook_rates(endpoint: Endpoint, port: int, topic: str, count: int, r
     async with aiomqtt.Client(LOOPBACK, port) as client:
         endpoint.numbers.clear()
         await client.publish(topic, json.dumps(reading(0)), retain=True)  # arrives once the flow has subscribed
-        await asyncio.wait_for(endpoint.wait_for(1), PATIENCE_S)
+        await asyncio.wait_for(endpoint.wait_for(1), WAIT_LIMIT_S)
         return await repeated(measure, count, runs)
 
 

@@ -410,7 +410,7 @@ class _Stopped:
         if self.number:
             raise Interrupted(self.number)
 
-    def take(self, number: int, frame: object) -> None:
+    def handle(self, number: int, frame: object) -> None:
         """Handle a signal: a streaming job stops after its current batch, any other job immediately."""
         first, self.number = not self.number, number
         if self._spark is not None or not first:
@@ -429,7 +429,7 @@ def _signals() -> Iterator[_Stopped]:
     from pyspark.errors import PySparkException
 
     stopped = _Stopped()
-    before = {number: signal.signal(number, stopped.take) for number in (signal.SIGINT, signal.SIGTERM)}
+    before = {number: signal.signal(number, stopped.handle) for number in (signal.SIGINT, signal.SIGTERM)}
     logs = logging.root.manager.disable
     try:
         yield stopped

@@ -72,8 +72,8 @@ def try_rule(
         _print(trial.finish())
     except RefusedError as error:
         failure = error.reason
-    click.echo(f"results: {trial.fold.emitted:,}")
-    for reason, count, detail in trial.fold.skips.take():
+    click.echo(f"results: {trial.running_rule.emitted:,}")
+    for reason, count, detail in trial.running_rule.skips.take():
         click.echo(f"skipped: {plural(count, 'reading')} ({reason}); the last one: {detail}")
     if untimed:
         click.echo(f"{plural(untimed, 'reading')} without a valid time got the time of the reading before", err=True)

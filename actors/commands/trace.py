@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 POLL_S = 0.25
-PATIENCE_S = 30.0
+WAIT_LIMIT_S = 30.0
 """How long the trace waits for an unreachable coordinator or connection point."""
 
 
@@ -58,7 +58,7 @@ async def follow(admin: Admin, client_id: str, seconds: float | None, as_json: b
         try:
             document = await admin.trace(key, client_id)
         except KittiwakeError as error:
-            if heard_s is None or time.monotonic() - heard_s > PATIENCE_S:
+            if heard_s is None or time.monotonic() - heard_s > WAIT_LIMIT_S:
                 raise
             gap = str(error)
         else:

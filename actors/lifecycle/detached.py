@@ -107,13 +107,13 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
         progress.done()
 
 
-async def _running(store: SharedStore, patience_s: float) -> RunFile | None:
+async def _running(store: SharedStore, timeout_s: float) -> RunFile | None:
     """Return the record of the cluster if its coordinator is alive. A cluster that is stopping is waited for."""
     # After a stop, the record may be that of a replacement.
     while (run := read_record(store)) is not None and is_stop_requested(store, run):
         if not await _wait_for_stop(store, run):
             return None
-    return run if run is not None and await has_coordinator(store, patience_s) else None
+    return run if run is not None and await has_coordinator(store, timeout_s) else None
 
 
 async def _start(
@@ -294,8 +294,8 @@ async def _wait_for_stop(store: SharedStore, run: RunFile) -> bool:
         lease = await asyncio.to_thread(read_lease, store.postgres)
         if lease != seen:
             seen, changed_s = lease, time.monotonic()
-        patience_s = LAST_STEPS_S if lease.released else DEAD_S
-        if time.monotonic() > min(changed_s + patience_s, begun_s + STOPPING_S):
+        timeout_s = LAST_STEPS_S if lease.released else DEAD_S
+        if time.monotonic() > min(changed_s + timeout_s, begun_s + STOPPING_S):
             return False
         await asyncio.sleep(POLL_S)
     return True

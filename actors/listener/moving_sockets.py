@@ -13,7 +13,7 @@ from typing import Any
 from actors.listener.client_socket import ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.siblings import Siblings
-from actors.listener.socket_passing import PATIENCE_S, RETRY_S, PassedSocket, SocketPassing
+from actors.listener.socket_passing import RETRY_S, WAIT_LIMIT_S, PassedSocket, SocketPassing
 from cluster.messages import PassClient
 
 log = logging.getLogger("kittiwake")
@@ -70,7 +70,7 @@ class MovingSockets:
 
     async def _leave(self, client: ClientSocket, slot: int, passed: PassedSocket) -> None:
         self._gathering.closed(client.number)  # the state machine returns a delayed read to `pass_on`
-        until_s = self._loop.time() + PATIENCE_S
+        until_s = self._loop.time() + WAIT_LIMIT_S
         while client.has_unwritten and self._loop.time() < until_s:
             await asyncio.sleep(RETRY_S)
         del self._leaving[client.number]

@@ -22,7 +22,7 @@ from cluster.wire.proxy_header import ProxyHeader
 
 log = logging.getLogger("kittiwake")
 
-PATIENCE_S, RETRY_S = 10.0, 0.02
+WAIT_LIMIT_S, RETRY_S = 10.0, 0.02
 """How long a socket waits for its client to read, or for the other process, and how often it looks."""
 PER_TURN = 64
 _CREDENTIALS = struct.Struct("iII")
@@ -60,7 +60,7 @@ class SocketPassing:
     async def send(self, slot: int, client: socket.socket, passed: PassedSocket) -> None:
         """Send a copy of a socket. Raises OSError."""
         data = msgspec.msgpack.encode(passed)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while not self._try_send(slot, client, data):
                 await asyncio.sleep(RETRY_S)
 

@@ -1,8 +1,9 @@
 """Delivers the notifications of a durable session to a destination: at least once, and in order.
 
-A notification is acknowledged only after the destination has accepted it. `cluster.helpers.failure_policy` decides what follows
-a failure. The consumer keeps the notification meanwhile, because `Notification.refuse` would let later notifications
-overtake it. Memory is bounded by the client's receive window; everything else waits in the session's queue.
+A notification is acknowledged only after the destination has accepted it. `cluster.helpers.failure_policy` decides what
+follows a failure. The consumer keeps the notification meanwhile, because `Notification.refuse` would let later
+notifications overtake it. Memory is bounded by the client's receive window; everything else waits in the session's
+queue.
 
 Only a probe overtakes. If an earlier notification arrives after all, the probe is written again in its own place. That
 does not help a receiver that discards duplicates, so `Destination.outdated_by` keeps each alarm in order.

@@ -56,7 +56,7 @@ def call(work: Callable[[], T]) -> T:
         return work()
     got: list[int] = []
 
-    def take(number: int, frame: FrameType | None) -> None:
+    def handle(number: int, frame: FrameType | None) -> None:
         del frame
         got.append(number)
         if not _HELD[0]:
@@ -66,7 +66,7 @@ def call(work: Callable[[], T]) -> T:
     try:
         try:
             for number in SIGNALS:
-                signal.signal(number, take)
+                signal.signal(number, handle)
             result = work()
         finally:
             for number, handler in former.items():

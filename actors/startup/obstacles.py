@@ -51,12 +51,12 @@ async def check_start(config: Config) -> None:
     loop = asyncio.get_running_loop()
     seen, since = "", loop.time()
     while True:
-        trouble, patience_s = _in_use(config) or (None if config.ray.address else _taken(config)) or ("", 0.0)
+        trouble, timeout_s = _in_use(config) or (None if config.ray.address else _taken(config)) or ("", 0.0)
         if not trouble:
             return
         if trouble != seen:
             seen, since = trouble, loop.time()
-        if loop.time() - since >= patience_s:
+        if loop.time() - since >= timeout_s:
             raise KittiwakeError(trouble)
         await asyncio.sleep(POLL_S)
 
@@ -183,14 +183,14 @@ def _in_use(config: Config) -> tuple[str, float] | None:
         return (
             f"{config.directory} is in use by {who}{lock_left_at(config.directory)}; `kittiwake stop` ends it, and "
             "another one beside it is started by `kittiwake up --port PORT --directory DIRECTORY`",
-            _patience_s(config),
+            _timeout_s(config),
         )
     finally:
         os.close(file)  # releases the lock
     return None
 
 
-def _patience_s(config: Config) -> float:
+def _timeout_s(config: Config) -> float:
     """Return how long to wait for the previous cluster's processes to exit, or 0 if that cluster is still running."""
     try:
         return 0.0 if is_process(read_run_file(config)) else DYING_S

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from actors.process.logs import Info
 
-PATIENCE_S = 2.0
+WAIT_LIMIT_S = 2.0
 """A step is reported once it has taken this long."""
 
 
@@ -15,7 +15,7 @@ class StepProgress:
     """Tracks the current step of a task, and reports it if it is slow.
 
     Args:
-        say: Called from a timer thread with the step's description after PATIENCE_S. None disables reporting.
+        say: Called from a timer thread with the step's description after WAIT_LIMIT_S. None disables reporting.
     """
 
     def __init__(self, say: Callable[[str], None] | None = None) -> None:
@@ -31,7 +31,7 @@ class StepProgress:
         self.what = what
         if self._say is not None:
             # Use a timer thread, because some steps block the event loop.
-            self._timer = threading.Timer(PATIENCE_S, self._say, [Info(what)])
+            self._timer = threading.Timer(WAIT_LIMIT_S, self._say, [Info(what)])
             self._timer.daemon = True
             self._timer.start()
 

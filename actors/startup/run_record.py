@@ -107,9 +107,9 @@ def locate(config: Config) -> RunFile:
     return run
 
 
-async def has_coordinator(store: SharedStore, patience_s: float) -> bool:
-    """Return whether a coordinator renews its lease within `patience_s`. Raises StoreError."""
-    deadline = time.monotonic() + patience_s
+async def has_coordinator(store: SharedStore, timeout_s: float) -> bool:
+    """Return whether a coordinator renews its lease within `timeout_s`. Raises StoreError."""
+    deadline = time.monotonic() + timeout_s
     lease = first = await asyncio.to_thread(read_lease, store.postgres)
     # A lease that is released but still names its run is being handed over to the standby.
     while (bool(lease.run) if lease.released else lease == first) and time.monotonic() < deadline:

@@ -49,7 +49,7 @@ def import_sessions(source: Path, config: Config) -> list[str]:
             if store.read() != saved or postgres_sessions.read_dead_letters(config, slot) != letters:
                 raise StoreError(f"the sessions of slot {slot} differ after they were copied to the store")
         totals.update(
-            sessions=len(saved.sessions), valid=sum(not is_note(one) for one in saved.valid), letters=len(letters)
+            sessions=len(saved.sessions), valid=sum(not is_note(one) for one in saved.retained), letters=len(letters)
         )
     return [
         f"durable sessions: {totals['sessions']:,}, retained publications: {totals['valid']:,}, "
@@ -65,10 +65,10 @@ def _writes(saved: Recovered) -> Iterator[Write]:
         yield from one.subscriptions
         yield from (SaveMark(one.session, *mark) for mark in one.marks)
         yield from (Append(one.session, *segment) for segment in one.segments)
-        for number, records in one.folds.items():
+        for number, records in one.rule_states.items():
             yield from (SaveRule(one.session, number, [], [record]) for record in records)
     yield from saved.took
-    yield from saved.valid
+    yield from saved.retained
     yield from saved.withdrawals
     yield from saved.births
     yield SaveListening(saved.listening_us)

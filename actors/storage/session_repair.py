@@ -67,7 +67,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         state = decode_state(encoded)
         names.append(repr(state.client_id))
         numbers = database.execute("SELECT number FROM subscriptions WHERE session = ?", (session,))
-        state.untold[DAMAGED] = 1, {number: 1 for (number,) in numbers}
+        state.unreported[DAMAGED] = 1, {number: 1 for (number,) in numbers}
         # As after a restore, positions may be issued again, so the client must discard what it knows about them.
         state.name = 1 + secrets.randbelow(SESSION_MASK)
         skip_result_numbers(database, session, state.client_id, int(time.time()) * 1_000_000)

@@ -1,8 +1,8 @@
 """The tables that hold a connection point's sessions, in terms that SQLite and PostgreSQL share.
 
-`TableChanges` reduces the writes of one transaction to their net effect: rows to delete, and then rows to insert or replace.
-A store therefore needs one statement for each table and kind of change, however many writes there are. `recover` turns
-the rows of all tables back into the state that the connection point loads.
+`TableChanges` reduces the writes of one transaction to their net effect: rows to delete, and then rows to insert or
+replace. A store therefore needs one statement for each table and kind of change, however many writes there are.
+`recover` turns the rows of all tables back into the state that the connection point loads.
 """
 
 from __future__ import annotations
@@ -210,18 +210,18 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     for session, last, first, entries in sorted(read(SEGMENTS)):
         sessions[session].segments.append((first, last, entries))
     for session, number, key, part, record in sorted(read(FOLD_RECORDS)):
-        sessions[session].folds.setdefault(number, []).append((key, part, record))
+        sessions[session].rule_states.setdefault(number, []).append((key, part, record))
     took, withdrawals = (sorted(read(table), key=itemgetter(-1)) for table in ORDERED)
     keys = {row[:3]: row[3:] for row in read(REPLACING)}
-    valid = [
+    retained = [
         SaveRetained(row[0], _instance(row[1]), row[2], row[3], row[4], bool(row[5]), row[6], *keys.get(row[:3], ()))
         for row in read(VALID)
     ]
-    valid.sort(key=lambda one: (one.version, one[:3]))  # of publications with the same key, the last one is restored
+    retained.sort(key=lambda one: (one.version, one[:3]))  # of publications with the same key, the last one is restored
     return Recovered(
         list(sessions.values()),
         [SaveWatermark(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],
-        valid,
+        retained,
         [SaveWithdrawal(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in withdrawals],
         max((until_us for _, until_us in read(LISTENING)), default=0),
         sorted(SaveBirth(*row) for row in read(BIRTHS)),

@@ -125,14 +125,14 @@ class UsersFile:
         check_may_be_open(self._config)
         return None
 
-    async def begin(self, admin: Admin, patience_s: float) -> None:
+    async def begin(self, admin: Admin, timeout_s: float) -> None:
         """Send the users to a coordinator that has just started.
 
         Raises:
             ConfigError: The file has become invalid since it was checked.
-            KittiwakeError: The coordinator did not respond within `patience_s`.
+            KittiwakeError: The coordinator did not respond within `timeout_s`.
         """
-        deadline = time.monotonic() + patience_s
+        deadline = time.monotonic() + timeout_s
         while True:
             self.check()
             try:

@@ -168,9 +168,9 @@ class CoordinatorLock:
         self._file = file
         return True
 
-    async def take(self, patience_s: float = math.inf) -> bool:
-        """Wait up to `patience_s` for the lock, and return whether it was acquired. Raises OSError like `try_take`."""
-        deadline = time.monotonic() + patience_s
+    async def take(self, timeout_s: float = math.inf) -> bool:
+        """Wait up to `timeout_s` for the lock, and return whether it was acquired. Raises OSError like `try_take`."""
+        deadline = time.monotonic() + timeout_s
         while not self.try_take():
             if time.monotonic() >= deadline:
                 return False

@@ -103,12 +103,12 @@ class Succession(Protocol):
         ...
 
 
-async def wait_for_port(host: str, port: int, patience_s: float) -> bool:
-    """Wait up to `patience_s` until the port is free, and return False if it is still in use.
+async def wait_for_port(host: str, port: int, timeout_s: float) -> bool:
+    """Wait up to `timeout_s` until the port is free, and return False if it is still in use.
 
     A dying process may release its lock a millisecond or two before its sockets.
     """
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     while port and time.monotonic() < deadline:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             # Match the real server, which also sets this option to ignore connections in TIME_WAIT.

@@ -41,7 +41,7 @@ RENEW_MIN_S = 1.0
 """Minimum time between two renewals. A result that discards state causes an early one."""
 IDLE_S = 300.0
 RETRY_S = 5.0
-PATIENCE_S = 2.0
+WAIT_LIMIT_S = 2.0
 """How long the first request waits for the retained results."""
 FRESH_S = 0.5
 """How long a response is reused."""
@@ -78,7 +78,7 @@ class ConditionAlarms:
         self._wanted_s = time.monotonic()
         self._wanted.set()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_LIMIT_S):
                 await self._answered.wait()
         return self._state, self._active.starts.values()
 

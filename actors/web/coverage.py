@@ -28,7 +28,7 @@ LEVELS = 4
 SOURCES_MAX = 1_000
 """The maximum number of sources in a response. All sources count for the gaps."""
 FRESH_S = 2.0
-PATIENCE_S = 5.0
+WAIT_LIMIT_S = 5.0
 REQUESTS_MAX = 8
 """Maximum concurrent requests. Further requests get status 503."""
 OLD_S_MIN = 120
@@ -72,7 +72,7 @@ class Coverage:
 
     async def _refresh(self) -> None:
         if time.monotonic() - self._listed_s > FRESH_S:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_LIMIT_S):
                 self._cards, self._regions = await self._sources(), {}
             self._listed_s = time.monotonic()
 

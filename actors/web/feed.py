@@ -35,7 +35,7 @@ REFUSED_RETRY_S = 10.0
 """Retry delay after a refused login or subscription. Ten failed logins in a minute would lock the user out."""
 HISTORY_LAG_S = 10.0
 """Approximate delay until a published reading appears in the stored history."""
-HISTORY_PATIENCE_S = 1.0
+HISTORY_WAIT_LIMIT_S = 1.0
 """How long the map waits for historical readings to load before it shows the result of a new query."""
 
 ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
@@ -174,7 +174,7 @@ class Feed:
                     text, policy="drop_oldest", initial="valid", wakes=False
                 ) as subscription:
                     await subscription.caught_up()
-                    await asyncio.wait([fill], timeout=HISTORY_PATIENCE_S)  # also lets `_read` run
+                    await asyncio.wait([fill], timeout=HISTORY_WAIT_LIMIT_S)  # also lets `_read` run
                     self._incomplete.add(query.quantity)
                     self._portal.complete(picture)
                     self._changed()
@@ -190,19 +190,19 @@ class Feed:
         async with client.notifications() as stream:
             while notifications := await stream.take():
                 for notification in notifications:
-                    self._take(notification)
+                    self._handle(notification)
                 if losses != (losses := client.reconnections + sum(client.dropped.values())):
                     self._incomplete.update(query.quantity for query in self._portal.pictures)
                 self._changed()
 
-    def _take(self, notification: Notification) -> None:
+    def _handle(self, notification: Notification) -> None:
         publisher, accepted_s = (notification.publisher, notification.instance), notification.time
         attributes = notification.attributes
         if (content := notification._sent) and content.about:  # the SDK hides the mark of a will or a side topic
             attributes = {**attributes, **content_attributes(Content(about=content.about), sys.maxsize)}
         for station, quantity, measurement in self._history.extractor.measurements(attributes, accepted_s):
             if quantity in self._portal.city:
-                self._portal.city[quantity].take(station, measurement, publisher, accepted_s)
+                self._portal.city[quantity].add(station, measurement, publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
         """Periodically fill gaps in the map's data from the stored history.

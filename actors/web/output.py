@@ -66,7 +66,7 @@ async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> 
 
 
 def attributes_in(table: pa.Table, *, with_content: bool = False) -> Iterable[dict[str, Value]]:
-    """Yield the attributes of each row, like `attributes_of`. `cluster/payloads/device_messages.py` needs them `with_content`.
+    """Yield the attributes of each row, like `attributes_of`. `device_messages.py` needs them `with_content`.
 
     Whole columns are converted at once, which is more than twice as fast as converting row by row.
     """

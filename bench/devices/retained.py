@@ -45,7 +45,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.reader import PacketReader
 
-PATIENCE_S = 120
+WAIT_LIMIT_S = 120
 CONNECTING_AT_ONCE = 50
 PAYLOAD = b'{"name": "a sensor", "state": "ON", "temperature": 21.5, "battery": 97}'
 
@@ -68,7 +68,7 @@ class Client:
     async def request(self, packets: Sequence[Packet], reply: type, replies: int, messages: int = 0) -> None:
         """Send packets, and wait for that many replies and messages. Raises TimeoutError or ConnectionError."""
         self.writer.write(b"".join(encode(packet, 4) for packet in packets))
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while replies or len(self.topics) < messages:
                 data = await self._reader.read(1 << 16)
                 if not data:

@@ -17,15 +17,15 @@ from bench.common.servers import LOOPBACK, find_program, serving, unused_port
 from bench.devices.clients import KittiwakeClient, MosquittoClient, PersistentClient
 from cluster.client.address import parse_url
 
-PATIENCE_S = 60.0
+WAIT_LIMIT_S = 60.0
 
 
 async def until(condition: Callable[[], object], what: str) -> None:
     """Wait for a condition. Raises TimeoutError, which names `what`."""
-    deadline_s = time.monotonic() + PATIENCE_S
+    deadline_s = time.monotonic() + WAIT_LIMIT_S
     while not condition():
         if time.monotonic() > deadline_s:
-            raise TimeoutError(f"waited {PATIENCE_S:g} s for {what}")
+            raise TimeoutError(f"waited {WAIT_LIMIT_S:g} s for {what}")
         await asyncio.sleep(0.005)
 
 

@@ -41,7 +41,7 @@ from cluster.wire.frames import (
 
 CONCURRENT = 64
 """The maximum number of concurrent connections per attack, unless the attack holds its connections open."""
-PATIENCE_S = 15.0
+WAIT_LIMIT_S = 15.0
 """How long to wait for the broker to close a connection. This exceeds all of the broker's default timeouts."""
 MEGABYTE = 1 << 20
 
@@ -85,7 +85,7 @@ class Wire:
         instance = random.getrandbits(63)
         await self.send(encode_frame(Hello(VERSION, client_id, instance, window)))
         with contextlib.suppress(TimeoutError, OSError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_LIMIT_S):
                 while self.welcome is None and await self._take():
                     pass
         return self.welcome is not None
@@ -115,15 +115,15 @@ class Wire:
     async def acknowledgement(self, upto: int) -> bool:
         """Wait until sequence `upto` is acknowledged. Return False on a timeout or disconnect."""
         with contextlib.suppress(TimeoutError, OSError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_LIMIT_S):
                 while self.acknowledged < upto and await self._take():
                     pass
         return self.acknowledged >= upto
 
-    async def ending(self, patience_s: float = PATIENCE_S, *, answer: bool = False) -> None:
+    async def ending(self, timeout_s: float = WAIT_LIMIT_S, *, answer: bool = False) -> None:
         """Wait for the broker to close the connection, and record the outcome. `answer` keeps sending Pong frames."""
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 while await self._take():
                     if answer:
                         await self.send(encode_frame(Pong()))
@@ -243,7 +243,7 @@ async def _cut(attack: Attack, place: int, after_login: bool, data: bytes, *, ho
         return
     await wire.send(data)
     if hold:
-        await wire.ending(attack.seconds if attack.scale < 1 else PATIENCE_S)
+        await wire.ending(attack.seconds if attack.scale < 1 else WAIT_LIMIT_S)
     else:
         wire.leave()
 
@@ -289,14 +289,14 @@ async def huge_first_frame(attack: Attack) -> None:
 async def silent(attack: Attack) -> None:
     """Open 700 idle connections, and 50 that send their login frame one byte at a time."""
     hello = encode_frame(Hello(VERSION, "drip", 1, 1024))
-    patience_s = attack.seconds if attack.scale < 1 else PATIENCE_S
+    timeout_s = attack.seconds if attack.scale < 1 else WAIT_LIMIT_S
 
     async def mute() -> None:
-        await (await attack.open()).ending(patience_s)
+        await (await attack.open()).ending(timeout_s)
 
     async def drip() -> None:
         wire = await attack.open()
-        ending = asyncio.ensure_future(wire.ending(patience_s))
+        ending = asyncio.ensure_future(wire.ending(timeout_s))
         for byte in hello[:-1]:
             if ending.done():
                 break

@@ -52,7 +52,7 @@ PORTS: Final = ("client", "mqtt", "ready", "web", "ngsi", "endpoint", "metrics")
 TICK_S: Final = 0.001
 QUIET_TICKS: Final = 8
 """A server has finished a request after this many ticks in a row without work."""
-PATIENCE_S: Final = 10.0
+WAIT_LIMIT_S: Final = 10.0
 """How long a reply may take, and how long a server that stays busy is measured."""
 
 
@@ -76,7 +76,7 @@ class Meter:
 
     async def take(self) -> tuple[float, float]:
         """Wait until the process is idle. Return the milliseconds and megabytes since the last call."""
-        self._quiet, deadline_s = 0, time.monotonic() + PATIENCE_S
+        self._quiet, deadline_s = 0, time.monotonic() + WAIT_LIMIT_S
         while self._quiet < QUIET_TICKS and time.monotonic() < deadline_s:
             await asyncio.sleep(TICK_S)
         cost = 1000 * self._longest_s, _status_mb("VmHWM") - self._base_mb
@@ -118,7 +118,7 @@ async def _exchange(port: int, parts: list[bytes], *, awaits_reply: bool) -> tup
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     reply = b""
     with contextlib.suppress(OSError):
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             for number, part in enumerate(parts, 1):
                 writer.write(part)
                 if awaits_reply if number == 1 == len(parts) else number < len(parts):

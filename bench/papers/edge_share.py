@@ -30,12 +30,12 @@ PORTS = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"enabled":
 END = -1
 """The station whose huge readings pass every filter and condition, and so mark the end of each one's results."""
 BATCH = 1000
-PATIENCE_S = 500
+WAIT_LIMIT_S = 500
 
 
 async def measure(readings: Iterable[Reading]) -> list[dict[str, Any]]:
     chosen = [one for one in readings if one["quantity"] in THRESHOLDS]
-    async with asyncio.timeout(PATIENCE_S), _edge() as (stations, upstream):
+    async with asyncio.timeout(WAIT_LIMIT_S), _edge() as (stations, upstream):
         receiving = asyncio.create_task(_receive(upstream))
         for start in range(0, len(chosen), BATCH):
             await stations.publish_many(chosen[start : start + BATCH])

@@ -33,7 +33,7 @@ from cluster.language import parse
 
 WANTED = {"exists quantity": None, "exists no2": "no2", "no2 > 40": "no2", "no2 > 100": "no2"}
 """The subscriber's filters, each with the quantity that a CoAP client must observe for it, or None for all."""
-PATIENCE_S = 500
+WAIT_LIMIT_S = 500
 
 Stations = dict[int, list[Reading]]
 
@@ -43,7 +43,7 @@ async def measure(source: Iterable[Reading]) -> list[dict[str, Any]]:
     stations: Stations = defaultdict(list)
     for one in readings:
         stations[one["station_id"]].append(one)
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_LIMIT_S):
         mqtt_bytes = await _mosquitto(stations)
         observed = {name: [one for one in readings if name in (None, one["quantity"])] for name in WANTED.values()}
         by_coap = {name: await coap.observe(some) for name, some in observed.items()}

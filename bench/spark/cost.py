@@ -25,7 +25,7 @@ from deltalake import DeltaTable
 from bench.common.brokers import command_process, inside
 from bench.common.environment import environment
 from bench.common.process import process_tree, pss_mb, tree_cpu_s
-from bench.spark.freshness import PATIENCE_S, POLL_S, Counts, latencies, publish, watch
+from bench.spark.freshness import POLL_S, WAIT_LIMIT_S, Counts, latencies, publish, watch
 from bench.spark.tables import append
 from cluster.client import connect
 from cluster.output.schema import DAY_US
@@ -53,7 +53,7 @@ async def small(checkout: Path, folder: Path, options: argparse.Namespace) -> di
         begun_s, before_s = time.monotonic(), tree_cpu_s(edge.pid)
         acknowledged = await publish(client, 1, options.seconds, warm_up)
         cores = (tree_cpu_s(edge.pid) - before_s) / (time.monotonic() - begun_s)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while not seen or seen[-1][0] < acknowledged[-1][0]:
                 await asyncio.sleep(POLL_S)
         watching.cancel()

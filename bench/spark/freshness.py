@@ -30,7 +30,7 @@ from cluster.config import load_config
 STATIONS = 1000
 BATCH_S = 0.1
 POLL_S = 0.25
-PATIENCE_S = 120.0
+WAIT_LIMIT_S = 120.0
 _COUNT = "SELECT sum(readings) FROM kittiwake_aggregates WHERE source = 'air_1h' AND quantity = 'no2'"
 
 Counts = list[tuple[int, float]]
@@ -73,7 +73,7 @@ async def measure(folder: str, url: str, rate: int, seconds: float) -> dict[str,
                 return 0
 
     async def arrival(count: int) -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while not all(one and one[-1][0] >= count for one in seen.values()):
                 for task in filter(asyncio.Task.done, watches):
                     task.result()

@@ -30,7 +30,7 @@ REACHED_S = 5.0
 """The timeout for the TCP connection that precedes a TLS handshake."""
 NEXT_ADDRESS_S = 0.25
 """The delay before also trying a host name's next IP address (Happy Eyeballs)."""
-TLS_PATIENCE_S = 60.0
+TLS_WAIT_LIMIT_S = 60.0
 HANDSHAKES = 32
 """Maximum concurrent TLS handshakes per event loop and address.
 
@@ -208,7 +208,7 @@ class TcpConnector:
         When a thousand clients connect at once, a short timeout would make most of them abandon their handshakes and
         retry.
         """
-        return None if self.tls is None else TLS_PATIENCE_S
+        return None if self.tls is None else TLS_WAIT_LIMIT_S
 
     async def __call__(self, factory: ProtocolFactory) -> asyncio.Transport:
         """Open a connection for the factory's protocol. Raises OSError on failure."""

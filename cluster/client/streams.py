@@ -391,10 +391,10 @@ class Subscription(_Subscribed):
         try:
             while True:
                 # Take live notifications too: after a reconnect they can hold the credit that retained ones need.
-                while self._queue and (self._queue[0].initial or self._delivery.awaits_valid(self.id)):
+                while self._queue and (self._queue[0].initial or self._delivery.awaits_retained(self.id)):
                     notification = await anext(self)
                     (valid if notification.initial and not live else live).append(notification)
-                if not self._delivery.awaits_valid(self.id) and (self._end is None or self._has_expired):
+                if not self._delivery.awaits_retained(self.id) and (self._end is None or self._has_expired):
                     complete, valid = valid, []
                     return complete
                 await self._arrival()
@@ -408,7 +408,7 @@ class Subscription(_Subscribed):
     @property
     def _is_live(self) -> bool:
         """Whether all publications that `initial="valid"` or `since` delivers first have arrived."""
-        return not self._delivery.awaits_valid(self.id)
+        return not self._delivery.awaits_retained(self.id)
 
     async def awake(self, timeout: Duration = 40) -> None:
         """Wait until every announced source that can match this subscription sends the readings that match.

@@ -316,9 +316,9 @@ class SubscribingClient:
                     taken_up[known] = protocol.left_behind[known]
                     numbers.append(known)
                     continue
-                wants_valid = valid or has_shared_rule(text)  # a shared rule's retained results are its state
-                request = protocol.requests.open(text, policy, settled, valid=wants_valid)
-                protocol.delivery.open(request.number, stream._inbox, valid=wants_valid)
+                wants_retained = valid or has_shared_rule(text)  # a shared rule's retained results are its state
+                request = protocol.requests.open(text, policy, settled, valid=wants_retained)
+                protocol.delivery.open(request.number, stream._inbox, valid=wants_retained)
                 if has_names(text):
                     protocol.delivery.follow_context(request.number)
                 opened.append(request)

@@ -1,8 +1,8 @@
 """Names the parts of a divided condition, and decides which conditions can be divided.
 
-A rule's keys hash into BUCKETS buckets (`cluster/rules/keys.py`). A *part* is a durable session that runs the rule for some
-of them. Part 0 is the session with which the condition started. All parts publish as `condition/NAME`, each with its
-own publisher instance. `connection_point/rules/conditions/divisions.py` has the protocol that creates a part.
+A rule's keys hash into BUCKETS buckets (`cluster/rules/keys.py`). A *part* is a durable session that runs the rule for
+some of them. Part 0 is the session with which the condition started. All parts publish as `condition/NAME`, each with
+its own publisher instance. `connection_point/rules/conditions/divisions.py` has the protocol that creates a part.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ Parts do not register themselves. A new part is constructed in `parts.py`, and c
     to react to                          add a call to
     ----------------------------------   -------------------------------------------------------------------------
     a client's frame                     `ClientRequests._request`, and `must_wait` if the frame can be deferred
-    a slice or the coordinator           `PeerMessages.take`
+    a slice or the coordinator           `PeerMessages.handle`
     another connection point             `PeerMessages._relayed`
     an event from the shell              `ConnectionPoint.handle`
     the end of a round                   `ConnectionPoint._end_round`, before the flush that sends the part's output

@@ -87,7 +87,7 @@ class ClientRequests:
             after = connection.publishes_after
             return self._membership.recovering or bool(after and not parts.journal.has(after))
         if isinstance(frame, frames.Unpublish):
-            return self._membership.recovering or parts.validity.full
+            return self._membership.recovering or parts.retained.full
         return False
 
     def waits_for_filter(self, connection: Connection) -> bool:
@@ -136,7 +136,7 @@ class ClientRequests:
             raise Refusal("malformed", f"Consumed({count}) is out of range of the notifications sent")
         if unsettled and queue.unsettled < unsettled:
             session.stalled_ms = None
-        is_busy = queue.queued or session.subscriptions.serving or session.holds or session.folds
+        is_busy = queue.queued or session.subscriptions.serving or session.holds or session.rule_subscriptions
         if is_busy or session.durable is not None or session.subscriptions.replays:
             self._table.touched[session.key & SESSION_MASK] = session
 
@@ -163,7 +163,7 @@ class ClientRequests:
                 parts.publication_intake.unpublish_key(session, connection.number, request, key)
             case frames.Unpublish(request, instance, sequence):
                 connection.allowance -= CHANGE_US
-                parts.validity.unpublish(connection.number, request, session.client_id, instance, sequence)
+                parts.retained.unpublish(connection.number, request, session.client_id, instance, sequence)
             case frames.SetContext():
                 connection.allowance -= parts.contexts.set_context(session, frame)
             case frames.Define(action="retire", number=int(number)) if not is_shared_subscription(session, number):
@@ -178,7 +178,7 @@ class ClientRequests:
                 connection.allowance -= cost
                 self._out.write(session, reply)
             case frames.EmitState():
-                connection.allowance -= parts.folds.emit_state(session, frame)
+                connection.allowance -= parts.rule_runner.emit_state(session, frame)
             case frames.SetWill() | frames.PublishAgain():
                 parts.mqtt_sessions.handle(connection, session, frame)
             case frames.EndTurn(request, cost_us):
@@ -201,7 +201,7 @@ class ClientRequests:
             case frames.Pong():
                 parts.connections.pong(connection, session)
             case frames.Progress():
-                parts.folds.forwarders.reported(connection, session, frame)
+                parts.rule_runner.forwarders.reported(connection, session, frame)
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)
@@ -226,9 +226,9 @@ class ClientRequests:
             case frames.HoldWill():
                 parts.held_wills.hold(connection)
             case frames.MoveOver(is_whole):
-                parts.fold_moves.move_over(session, is_whole=is_whole)
+                parts.rule_moves.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):
-                parts.fold_moves.moved(session, successor)
+                parts.rule_moves.moved(session, successor)
                 parts.client_departure.moved(session)
             case frames.Hello():
                 raise Refusal("malformed", "a second Hello")

@@ -255,7 +255,7 @@ class SavedSession(NamedTuple):
     """(first position, last position, encoded notifications), in ascending order."""
     marks: list[tuple[str, int, int]] = []  # noqa: RUF012
     """A migrated session's last received sequence per publisher, as (publisher, instance, sequence)."""
-    folds: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
+    rule_states: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
     """The sorted records of each subscription's rule state, by subscription number."""
 
 
@@ -264,7 +264,7 @@ class Recovered(NamedTuple):
 
     sessions: list[SavedSession]
     took: list[SaveWatermark]
-    valid: list[SaveRetained]
+    retained: list[SaveRetained]
     withdrawals: list[SaveWithdrawal]
     """The records of withdrawn retained publications, from oldest to newest."""
     listening_us: int = 0

@@ -96,7 +96,7 @@ class ConnectionPoint:
             parts.connections,
             self._client_requests,
             parts.changes,
-            parts.validity,
+            parts.retained,
         )
         self._sockets = parts.connections.sockets
         self._forwarded = ForwardedClients(parts.membership, parts.channel, parts.connections, self._turns)
@@ -129,18 +129,20 @@ class ConnectionPoint:
             parts.durable_sessions,
             parts.connections,
             parts.login,
-            parts.validity,
+            parts.retained,
             self._turns,
             AlarmEndings(
                 parts.clock,
                 parts.membership,
-                parts.validity.store,
+                parts.retained.store,
                 parts.detached_publishers,
                 config.client_limits.attributes,
             ),
             self._may_end_alarms,
             parts.divisions,
-            ConditionEdits(config.filter_limits, parts.clock, parts.folds, parts.changes, parts.session_sender.moves),
+            ConditionEdits(
+                config.filter_limits, parts.clock, parts.rule_runner, parts.changes, parts.session_sender.moves
+            ),
         )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(
@@ -165,7 +167,7 @@ class ConnectionPoint:
             case RoundEnded():  # the first five are hot, and patterns with arguments are slow
                 self._end_round(is_rested=event.rested)
             case Received():
-                self._peer_messages.take(event.peer, event.message)
+                self._peer_messages.handle(event.peer, event.message)
             case ClientBytes():
                 self._read((event,))
             case ClientReads():
@@ -181,7 +183,7 @@ class ConnectionPoint:
                 # A stall of this process must be known before the tick fires the timers.
                 if stalled_ms:
                     parts.connections.stalled(stalled_ms)
-                    parts.folds.stalled(1000 * stalled_ms)
+                    parts.rule_runner.stalled(1000 * stalled_ms)
                 self._tick(now_ms)
             case ClientPassable(number) if number in self._table.connections:
                 self._table.connections[number].is_passable = True
@@ -221,10 +223,10 @@ class ConnectionPoint:
                 parts.durable_sessions.restore(memory)
                 # Replay positions are saved with the rule state. This call takes them out before the rules are loaded.
                 parts.replays.restore(memory)
-                parts.fold_resumption.restore(memory)
+                parts.rule_resumption.restore(memory)
                 parts.session_sender.restore()
                 parts.session_receiver.restore()
-                parts.validity.restore(memory, now_us)
+                parts.retained.restore(memory, now_us)
                 parts.held_wills.restore(memory)
                 parts.payloads.sparkplug.restore(one.record for one in memory.births)
             case _:
@@ -317,7 +319,7 @@ class ConnectionPoint:
         # Exit points: send the acknowledgements that were waiting for space in the clients' queues.
         parts.run_tokens.flush()
         self._client_names.flush(self._out, parts.replays.queues, parts.replays.queue_changes)
-        if parts.validity.searches.busy:
+        if parts.retained.searches.busy:
             self._out.append(Again())
 
     def _may_publish_events(self) -> bool:
@@ -361,7 +363,7 @@ class ConnectionPoint:
 
         # Peers and publications.
         parts.channel.tick()
-        parts.validity.tick(now_ms)
+        parts.retained.tick(now_ms)
         parts.publication_intake.tick(former_ms)
 
         # Logins and connections.
@@ -394,8 +396,8 @@ class ConnectionPoint:
         parts.replays.tick()
 
         # Rules and conditions.
-        parts.folds.tick()
-        parts.fold_moves.tick()
+        parts.rule_runner.tick()
+        parts.rule_moves.tick()
         parts.condition_requests.tick()
         self._conditions.tick()
 
@@ -423,7 +425,7 @@ class ConnectionPoint:
         parts.filter_work.tidy()
         parts.finished_publishers.announce(parts.detached_publishers.instances)
         # A migration needs the state until its end, to find the notifications that both sides have queued.
-        if not self._membership.recovering and not parts.session_sender.underway:
+        if not self._membership.recovering and not parts.session_sender.pending:
             parts.durable_sessions.deadlines.expire_marks(now_ms)
             self._arrivals.expire_marks(now_ms)
 
@@ -464,7 +466,7 @@ class ConnectionPoint:
             parts.changes.close_all(session)
             session.subscriptions.held.charge_to(None)
             parts.replays.forget(session)
-            parts.folds.forget(session)
+            parts.rule_runner.forget(session)
         # The report waits for the client's pending wills, so it must follow `detach`, which may publish one.
         parts.takeovers.report_closed(session)
         parts.client_departure.schedule_check()
@@ -480,14 +482,14 @@ class ConnectionPoint:
         """Return whether timers, throttled clients or queued work need the normal tick rate instead of the idle one."""
         parts = self.parts
         return (
-            parts.folds.has_near_timer()
+            parts.rule_runner.has_near_timer()
             or parts.durable_sessions.has_delayed
             or parts.publication_intake.credit.is_throttling
             or parts.filter_work.is_throttling
             or parts.filter_checker.has_waiting
             or parts.interest.has_backlog
             or parts.shedding.request is not None
-            or parts.session_sender.underway
+            or parts.session_sender.pending
         )
 
     def gauges(self) -> dict[str, int]:
@@ -512,8 +514,8 @@ class ConnectionPoint:
             "mqtt_bytes_received": self._mqtt.system_topics.bytes_received,
             "mqtt_bytes_sent": self._mqtt.system_topics.bytes_sent,
             **parts.payloads.losses.gauges(),
-            **parts.validity.gauges(),
-            **parts.folds.gauges(),
+            **parts.retained.gauges(),
+            **parts.rule_runner.gauges(),
             **parts.replays.gauges(),
             **parts.interest.gauges(),
             **self._conditions.gauges(),

@@ -52,5 +52,5 @@ def is_note(row: SaveRetained) -> bool:
 
 
 def stored_notes(recovered: Recovered, kind: type[Note]) -> dict[PublicationId, Note]:
-    notes = ((row, _decode(row.payload)) for row in filter(is_note, recovered.valid))
+    notes = ((row, _decode(row.payload)) for row in filter(is_note, recovered.retained))
     return {(row.publisher, row.instance, -row.sequence): note for row, note in notes if type(note) is kind}

@@ -110,7 +110,7 @@ class Parts:
         # Persistent state.
         self.payloads = payload_reader(config)
         self.births = Births(membership, channel, journal, self.payloads.sparkplug)
-        folds = self.folds = RuleRunner(
+        rule_runner = self.rule_runner = RuleRunner(
             clock=clock,
             membership=membership,
             table=table,
@@ -121,7 +121,7 @@ class Parts:
             channel=channel,
             payloads=self.payloads,
         )
-        self.retirement = Retirement(clock, out, journal, folds)
+        self.retirement = Retirement(clock, out, journal, rule_runner)
         replays = self.replays = Replays(
             config=config,
             clock=clock,
@@ -130,14 +130,14 @@ class Parts:
             out=out,
             counters=counters,
             journal=journal,
-            folds=folds,
+            rule_runner=rule_runner,
         )
 
         # The path from clients to access points.
-        validity = self.validity = RetainedService(
+        retained = self.retained = RetainedService(
             slot=slot, incarnation=incarnation, config=config, send=channel.send, journal=journal
         )
-        folds.retained_fills = validity.store.fills
+        rule_runner.retained_fills = retained.store.fills
         forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(
             config=config,
@@ -148,7 +148,7 @@ class Parts:
             counters=counters,
             recent=recent,
             journal=journal,
-            validity=validity,
+            retained=retained,
             forwarder=forwarder,
             payloads=self.payloads,
         )
@@ -169,7 +169,7 @@ class Parts:
             forwarder=forwarder,
             journal=journal,
             on_change=interest.subscription_changed,
-            on_uplink=validity.replacing.watch,
+            on_uplink=retained.replacing.watch,
         )
 
         # The lifecycle and migration of connections and sessions.
@@ -193,16 +193,16 @@ class Parts:
             watermarks=watermarks,
             resident_sessions=resident_sessions,
             changes=changes,
-            folds=folds,
+            rule_runner=rule_runner,
         )
-        resumption = self.fold_resumption = RuleResumption(table, folds, divisions)
+        resumption = self.rule_resumption = RuleResumption(table, rule_runner, divisions)
         departure = self.client_departure = ClientDeparture(
             clock=clock,
             membership=membership,
             table=table,
             out=out,
             changes=changes,
-            validity=validity,
+            retained=retained,
             divisions=divisions,
         )
         sessions = self.sessions = SessionFactory(
@@ -217,7 +217,7 @@ class Parts:
             publication_intake=publication_intake,
         )
         finished = self.finished_publishers = FinishedPublishers(
-            clock=clock, membership=membership, out=out, outcomes=publication_intake.outcomes, retained=validity.store
+            clock=clock, membership=membership, out=out, outcomes=publication_intake.outcomes, retained=retained.store
         )
         self.detached_publishers = DetachedPublishers(
             clock=clock,
@@ -227,7 +227,7 @@ class Parts:
             intake=publication_intake,
             finished=finished,
         )
-        validity.report = self.detached_publishers.report
+        retained.report = self.detached_publishers.report
         mqtt_sessions = self.mqtt_sessions = MqttSessions(
             clock=clock,
             table=table,
@@ -251,8 +251,8 @@ class Parts:
             publication_intake=publication_intake,
             changes=changes,
             client_departure=departure,
-            validity=validity,
-            folds=folds,
+            retained=retained,
+            rule_runner=rule_runner,
             replays=replays,
         )
         receive_permissions = self.receive_permissions = ReceivePermissions(
@@ -265,7 +265,7 @@ class Parts:
             config=config,
             changes=changes,
             durable_sessions=durable_sessions,
-            folds=folds,
+            rule_runner=rule_runner,
         )
         wills = self.held_wills = HeldWills(
             config, clock, out, gate, self.detached_publishers, finished, journal, mqtt_sessions
@@ -285,7 +285,9 @@ class Parts:
             end=durable_sessions.end,
         )
         departure.with_sessions(self.session_sender)
-        sender = ConnectionSender(clock, membership, counters, channel, departure, release, folds.lifetimes, watermarks)
+        sender = ConnectionSender(
+            clock, membership, counters, channel, departure, release, rule_runner.lifetimes, watermarks
+        )
         self.connection_sender, departure.has_duties = sender, lambda: wills.is_busy or bool(sender.moves)
         self.client_moves = ClientMoves(
             clock, membership, table, channel, journal, divisions, departure, release, sender
@@ -304,8 +306,8 @@ class Parts:
             durable_sessions=durable_sessions,
             receive_permissions=receive_permissions,
             client_departure=departure,
-            validity=validity,
-            fold_resumption=resumption,
+            retained=retained,
+            rule_resumption=resumption,
             replays=replays,
         )
         authentication = self.authentication = Authentication(
@@ -359,11 +361,11 @@ class Parts:
             limits=receive_permissions.limits,
             changes=changes,
             barrier=self.barrier,
-            validity=validity,
+            retained=retained,
             filter_work=self.filter_work,
             filter_parsing=parsing,
             client_departure=departure,
-            folds=folds,
+            rule_runner=rule_runner,
         )
         self.subscription_intake = SubscriptionIntake(
             config=config,
@@ -379,8 +381,8 @@ class Parts:
             durable_sessions=durable_sessions,
             receive_permissions=receive_permissions,
             client_departure=departure,
-            validity=validity,
-            folds=folds,
+            retained=retained,
+            rule_runner=rule_runner,
             contexts=contexts,
             filter_parsing=parsing,
             replays=replays,
@@ -404,17 +406,17 @@ class Parts:
             counters=counters,
             watermarks=watermarks,
             journal=journal,
-            validity=validity,
-            folds=folds,
+            retained=retained,
+            rule_runner=rule_runner,
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
-        self.fold_moves = RuleMoves(
+        self.rule_moves = RuleMoves(
             membership=membership,
             table=table,
             channel=channel,
             resumption=resumption,
             changes=changes,
-            validity=validity,
+            retained=retained,
         )
         self.notification_writer = NotificationWriter(
             config=config,
@@ -427,7 +429,7 @@ class Parts:
             connections=connections,
             tokens=run_tokens,
             initial_delivery=self.initial_delivery,
-            fold_moves=self.fold_moves,
+            rule_moves=self.rule_moves,
         )
         self.notification_intake = NotificationIntake(
             clock=clock,
@@ -436,7 +438,7 @@ class Parts:
             watermarks=watermarks,
             journal=journal,
             tokens=run_tokens,
-            folds=folds,
+            rule_runner=rule_runner,
             replays=replays,
             writer=self.notification_writer,
             rule_keys=config.folding.keys,

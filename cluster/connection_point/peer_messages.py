@@ -129,7 +129,7 @@ class PeerMessages:
         self._metrics = metrics
         self._reload = reload
 
-    def take(self, peer: Peer, message: Message) -> None:
+    def handle(self, peer: Peer, message: Message) -> None:
         """Dispatch a message. The most frequent ones come first."""
         parts, view_changes = self._parts, self._view_changes
         if (
@@ -154,7 +154,7 @@ class PeerMessages:
                 parts.replays.cut_done(peer.slot, message)
             case PublishersFinished(publishers):
                 # The receiver of a migrating session needs the watermarks to find the notifications that both queued.
-                if not (parts.session_sender.underway or parts.divisions.underway):
+                if not (parts.session_sender.pending or parts.divisions.pending):
                     parts.notification_intake.discard_publishers(publishers)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
@@ -172,12 +172,12 @@ class PeerMessages:
                     parts.interest.place(message.definitions)
                 self._conditions.instructed(message)
             case DividePart():
-                if parts.login.takes_durable and not parts.session_sender.underway:
+                if parts.login.takes_durable and not parts.session_sender.pending:
                     parts.divisions.begin(message)
             case ShedClients() if parts.advertised is not None:
-                parts.shedding.take(msgspec.structs.replace(message, address=parts.advertised))
+                parts.shedding.handle(msgspec.structs.replace(message, address=parts.advertised))
             case MeasureLoad() | ChooseClients() | ShedClients():
-                parts.shedding.take(message)
+                parts.shedding.handle(message)
             case RetireDevice():
                 parts.retirement.retire_for_coordinator(message)
             case ConditionAnswer():
@@ -275,7 +275,7 @@ class PeerMessages:
                 parts.receive_permissions.apply_to_restored()
                 if not message.holds_publishers:
                     parts.mqtt_sessions.serve()
-                parts.validity.handover.stay()
+                parts.retained.handover.stay()
                 parts.interest.serve()
                 parts.availability.serve()
                 self._forwarded.serve()
@@ -341,9 +341,9 @@ class PeerMessages:
             case _ if isinstance(content, AboutInterest):
                 parts.interest.received(sender, content)
             case SharedRuleSkipped():
-                parts.folds.notices.received(content)
+                parts.rule_runner.notices.received(content)
             case FindProgress() | FoundProgress():
-                parts.folds.forwarders.received(content)
+                parts.rule_runner.forwarders.received(content)
             case BirthsDeclared():
                 parts.births.received(content)
             case OfferClient():
@@ -354,16 +354,16 @@ class PeerMessages:
                 if self._membership.is_beside(slot):
                     self._out.append(DivertClients(slot, addresses))
             case TransferRules():
-                parts.fold_moves.receive(sender, content)
+                parts.rule_moves.receive(sender, content)
             case RulesTaken():
-                parts.fold_moves.taken(content)
+                parts.rule_moves.taken(content)
             case AboutHandover():
                 if not parts.divisions.received(content):
                     parts.session_sender.received(sender, content)
             case PrepareMove() | TransferSession() | CancelMove():
                 parts.session_receiver.received(sender, content)
             case _:
-                parts.validity.received(sender, content, leaving=parts.client_departure.moving is not None)
+                parts.retained.received(sender, content, leaving=parts.client_departure.moving is not None)
         parts.client_departure.schedule_check()
 
     def _explained(self, question: Explain) -> Explained:
@@ -375,8 +375,6 @@ class PeerMessages:
         number = None if session is None else session.connection
         connection = None if number is None else self._table.connections.get(number)
         publisher = self._table.by_client_id.get(question.publisher)
-        underway = self._parts.changes.in_flight.__contains__
+        pending = self._parts.changes.in_flight.__contains__
         own_form = self._parts.receive_permissions.own_form
-        return explained(
-            question, self._recent, session, connection, publisher, underway, own_form, self._clock.time_us
-        )
+        return explained(question, self._recent, session, connection, publisher, pending, own_form, self._clock.time_us)

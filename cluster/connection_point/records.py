@@ -291,10 +291,10 @@ class ClientTraffic:
     """(time in ms, publications received, notifications sent) at the last operator query, for computing rates."""
     rates: tuple[float, float] | None = None
     """Publications and notifications per second between the last two samples."""
-    folded: int = 0
+    rule_inputs: int = 0
     """The number of readings that the session's rules have consumed."""
     load_sample: tuple[int, float, int] | None = None
-    """(time in ms, messages, `folded`) at the last measurement by `shedding.py`."""
+    """(time in ms, messages, `subscription`) at the last measurement by `shedding.py`."""
 
 
 @dataclass(slots=True)
@@ -324,9 +324,9 @@ class Session:
     stalled_ms: int | None = None
     """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
-    folds: dict[int, RuleSubscription[Session]] = field(default_factory=dict)
+    rule_subscriptions: dict[int, RuleSubscription[Session]] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
-    knows_folds: bool = False
+    supports_rules: bool = False
     knows_shared_rules: bool = False
     knows_past: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
@@ -384,12 +384,12 @@ class Session:
 
     def spelling(self, number: int) -> str:
         """Return an open subscription's filter as the client wrote it, without its rule."""
-        if number in self.folds:
-            return self.folds[number].filter
+        if number in self.rule_subscriptions:
+            return self.rule_subscriptions[number].filter
         return plain_filter(self.subscription_texts[number].filter)
 
     @property
-    def folded_under(self) -> str | None:
+    def rules_permission(self) -> str | None:
         """The user's receive permission at the time when the session's rules built their state.
 
         None if the session never had a rule.

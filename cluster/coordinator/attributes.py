@@ -24,7 +24,7 @@ class AttributeQueries:
         self._asked: list[Peer] = []
         self._answers: dict[Peer, SeenLately] = {}
 
-    def take(self, peer: Peer, message: AskSeen | SeenLately) -> None:
+    def handle(self, peer: Peer, message: AskSeen | SeenLately) -> None:
         """Handle a connection point's query for recently published attributes, or a matcher's reply to it."""
         if isinstance(message, AskSeen):
             self._ask(peer, message)

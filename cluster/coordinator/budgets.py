@@ -42,7 +42,7 @@ class Budgets:
 
     def refusal(
         self,
-        givers: Mapping[int, float],
+        donors: Mapping[int, float],
         takers: Collection[int],
         *,
         skip: Collection[str] = (),
@@ -52,7 +52,7 @@ class Budgets:
         """Return why a move does not fit and which limit to raise, or "" if it fits.
 
         Args:
-            givers: By slot, the fraction of its clients that a connection point gives away. With 1, it leaves.
+            donors: By slot, the fraction of its clients that a connection point gives away. With 1, it leaves.
             takers: The slots that share them. One that has not started yet is empty.
             skip: The kinds of budget to ignore, such as RULES if no session with a rule will move.
             fill: The fraction of each limit that may be used.
@@ -61,22 +61,22 @@ class Budgets:
         known = {
             peer.slot: one.counters for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT
         }
-        counters = {slot: known.get(slot, {}) for slot in (*givers, *takers)}
-        for kind, gauge, what, setting, default, limit_gauge in self._budgets([counters[slot] for slot in givers]):
+        counters = {slot: known.get(slot, {}) for slot in (*donors, *takers)}
+        for kind, gauge, what, setting, default, limit_gauge in self._budgets([counters[slot] for slot in donors]):
             held = {slot: one.get(gauge, 0) for slot, one in counters.items()}
             usable = 1 if kind == QUOTAS else fill  # a user may well use all of a small quota
             limits = {slot: max(int(usable * one.get(limit_gauge, default)), 1) for slot, one in counters.items()}
             receivers = takers
             if kind == RETAINED:  # only a leaver hands them over, and all to the lowest slot
-                arriving, receivers = sum(held[slot] for slot in givers if givers[slot] >= 1), [min(takers)]
+                arriving, receivers = sum(held[slot] for slot in donors if donors[slot] >= 1), [min(takers)]
             elif (
                 kind == RULES and not spreads
             ):  # a few sessions hold most of the state, so any one taker may get all of it
-                arriving = sum(held[slot] for slot in givers)
+                arriving = sum(held[slot] for slot in donors)
             else:
-                arriving = ceil(sum(held[slot] * share for slot, share in givers.items()) / len(takers))
+                arriving = ceil(sum(held[slot] * share for slot, share in donors.items()) / len(takers))
             # A connection point that is over a limit can still be replaced or relieved, because that is no worse.
-            allowed = max([1, *(held[slot] / limits[slot] for slot in givers)])
+            allowed = max([1, *(held[slot] / limits[slot] for slot in donors)])
             for slot in receivers if arriving and kind not in skip else ():
                 if (needed := held[slot] + arriving) / limits[slot] > allowed:
                     space = f"{limits[slot]:,}" + (f" at {fill:.0%} of its limit" if usable < 1 else "")
@@ -92,7 +92,7 @@ class Budgets:
                 return size + 1, f"with {size}, {reason}"
         return 1, ""
 
-    def _budgets(self, givers: list[dict[str, int]]) -> Iterator[_Budget]:
+    def _budgets(self, donors: list[dict[str, int]]) -> Iterator[_Budget]:
         if (reload := self._shared.stored.reload) and reload.changes != self._changes:
             self._changes = reload.changes
             self._config = with_changes(self._started, msgspec.json.decode(reload.changes))
@@ -106,7 +106,7 @@ class Budgets:
         yield _Budget(RULES, "fold_rows", "keys of rules", "folding.client_keys", folding.total_keys)
         yield _Budget(RETAINED, "valid_publications", "retained publications", "valid.publications", valid.publications)
         yield _Budget(RETAINED, "valid_bytes", "bytes of retained publications", "valid.bytes", valid.bytes)
-        quotas = {key: limit for one in givers for key, limit in one.items() if key.startswith(QUOTA_LIMIT_GAUGE)}
+        quotas = {key: limit for one in donors for key, limit in one.items() if key.startswith(QUOTA_LIMIT_GAUGE)}
         for key, limit in quotas.items():
             _, setting, subject = key.split(":", 2)
             kind = RETAINED if "valid" in setting else QUOTAS

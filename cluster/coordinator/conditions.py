@@ -297,7 +297,7 @@ class ConditionKeeper:
             if now_ms - self._renewed_ms[name] > self._lease_ms:
                 self._list.discard(name)
         self._advance()
-        # Once the list is in force, no giver can restart with a division that the list has finished.
+        # Once the list is in force, no donor can restart with a division that the list has finished.
         is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_idle
         if is_due and self._is_whole and self._version_in_force() == self._distributed:
             self._planner.propose()

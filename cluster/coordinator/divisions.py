@@ -28,12 +28,12 @@ def next_division(parts: Sequence[Part], homes: Mapping[int, int], slots: Sequen
     `homes` has the slot of each part, by number.
     """
     held = {slot: sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in slots}
-    giver, taker = max(held, key=held.__getitem__), min(held, key=held.__getitem__)
-    if held[giver] - held[taker] <= 1:
+    donor, taker = max(held, key=held.__getitem__), min(held, key=held.__getitem__)
+    if held[donor] - held[taker] <= 1:
         return None
     share = BUCKETS // len(slots)
-    count = max(1, min(held[giver] - share, share - held[taker]))
-    own = sorted((one for one in parts if homes[one.number] == giver), key=lambda one: one.buckets.bit_count())
+    count = max(1, min(held[donor] - share, share - held[taker]))
+    own = sorted((one for one in parts if homes[one.number] == donor), key=lambda one: one.buckets.bit_count())
     # Parts are never merged, so prefer one that can move as a whole.
     part = next((one for one in reversed(own) if one.buckets.bit_count() <= count), own[0])
     return part.number, first_buckets(part.buckets, count), taker
@@ -44,11 +44,11 @@ def parts_after(parts: tuple[Part, ...], report: PartReport) -> tuple[Part, ...]
     part = report.part
     if report.event == "large":
         return parts or (Part(0, ALL_BUCKETS),)
-    if report.event == "given" and any(one.number == part.giver and one.buckets & part.buckets for one in parts):
+    if report.event == "given" and any(one.number == part.donor and one.buckets & part.buckets for one in parts):
         return (*(replace(one, buckets=one.buckets & ~part.buckets) for one in parts), part)
     if report.event == "published":
         parts = tuple(Part(one.number, one.buckets) if one.number == part.number else one for one in parts)
-        return tuple(one for one in parts if one.buckets or any(other.giver == one.number for other in parts))
+        return tuple(one for one in parts if one.buckets or any(other.donor == one.number for other in parts))
     return parts
 
 
@@ -79,17 +79,17 @@ class DivisionPlanner:
             if not homes or not found:
                 continue
             known = former.get(one.generation)
-            if known is None or (known.giver, known.buckets, known.slot) != found:
+            if known is None or (known.donor, known.buckets, known.slot) != found:
                 known = DividePart(one.name, one.generation, self._new_number(), *found)
             self._proposed[one.generation] = known
-            shared.out.append(Send(Peer(CONNECTION_POINT, homes[known.giver]), known))
+            shared.out.append(Send(Peer(CONNECTION_POINT, homes[known.donor]), known))
 
     def _homes(self, definition: Definition) -> dict[int, int] | None:
         """Return the slot of each part, or None while a part is new or migrating."""
         homes = {}
         for part in definition.parts:
             slots = self._shared.sessions.kept_at(part_id(definition.name, part.number))
-            if len(slots) != 1 or part.giver is not None:
+            if len(slots) != 1 or part.donor is not None:
                 return None
             homes[part.number] = slots[0]
         return homes

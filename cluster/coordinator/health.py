@@ -1,4 +1,4 @@
-"""Collects the facts for the health verdict (`cluster/health/verdict.py`) from the slices, sinks, pipeline and uplink."""
+"""Collects the facts for the health verdict (`cluster/health/`) from the slices, sinks, pipeline and uplink."""
 
 from __future__ import annotations
 

@@ -361,7 +361,7 @@ class Coordinator:
             case Referred():
                 self._requests.referrals.reported(peer, message)
             case AskSeen() | SeenLately():
-                self._attributes.take(peer, message)
+                self._attributes.handle(peer, message)
             case Emptied(number):
                 self._leavers.emptied(peer, number)
                 self._steps.advance()
@@ -371,7 +371,7 @@ class Coordinator:
                 self._leavers.moved(peer, number)
                 self._steps.advance()
             case LoadMeasured() | ClientsChosen():
-                self._rebalancing.take(peer.slot, message)
+                self._rebalancing.handle(peer.slot, message)
             case Left():
                 self._leavers.left(peer)
                 self._steps.left(peer)

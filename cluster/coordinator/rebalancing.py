@@ -3,10 +3,10 @@
 A *round* has three phases. In each, the coordinator waits for all replies (`connection_point/migration/shedding.py`):
 
 1. Measure: every connection point reports its load over the same interval.
-2. Choose: the *givers*, which are above the mean, choose sessions for the *takers*, which are below it.
-3. Shed: the givers move these sessions in batches, at the configured pace.
+2. Choose: the *donors*, which are above the mean, choose sessions for the *takers*, which are below it.
+3. Shed: the donors move these sessions in batches, at the configured pace.
 
-A *run* repeats rounds until the load is even, because a saturated giver shows its demand only once it is relieved. A
+A *run* repeats rounds until the load is even, because a saturated donor shows its demand only once it is relieved. A
 run starts after growth, on request, or when one connection point stays overloaded. Between runs, only the first phase
 repeats. Nothing is persisted: after an operation, a recovery or a takeover, the load is measured again.
 
@@ -44,7 +44,7 @@ RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
 """The duration of a measurement during a run, and its minimum duration between runs."""
 CONFIRM_MS, CERTAIN = 8000, 6
 """A run measures again for this long, unless the imbalance is CERTAIN times the noise. Real traffic comes in bursts."""
-PATIENCE = 3
+OVERLOADED_MEASUREMENTS = 3
 """The number of successive measurements in which a connection point must be overloaded to start a run."""
 RECONNECT_MS = 8000
 """The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
@@ -64,7 +64,7 @@ FIXED = "MQTT subscribers with clean sessions over TLS or WebSocket"
 def plan_shares(
     measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], tolerance: float, deviations: float = 2
 ) -> dict[int, list[Share]]:
-    """Return each giver's shares, or nothing if no load exceeds `tolerance` times the mean or is below half of it.
+    """Return each donor's shares, or nothing if no load exceeds `tolerance` times the mean or is below half of it.
 
     The second test fills a connection point that was added to many, which are then barely above the mean. A load
     within `deviations` times the noise of the mean counts as even.
@@ -77,13 +77,13 @@ def plan_shares(
         return {}
     shares: dict[int, list[Share]] = {}
     while True:
-        giver, taker = max(loads, key=loads.__getitem__), min(loads, key=loads.__getitem__)
-        amount = min(loads[giver] - mean, mean - loads[taker])
-        if loads[giver] - loads[taker] <= 0.05 * mean:
+        donor, taker = max(loads, key=loads.__getitem__), min(loads, key=loads.__getitem__)
+        amount = min(loads[donor] - mean, mean - loads[taker])
+        if loads[donor] - loads[taker] <= 0.05 * mean:
             return shares
-        single = 0.6 * (loads[giver] - loads[taker])
-        shares.setdefault(giver, []).append(Share(taker, amount / factors[giver], single / factors[giver]))
-        loads[giver] -= amount
+        single = 0.6 * (loads[donor] - loads[taker])
+        shares.setdefault(donor, []).append(Share(taker, amount / factors[donor], single / factors[donor]))
+        loads[donor] -= amount
         loads[taker] += amount
 
 
@@ -162,7 +162,7 @@ class Rebalancing:
         waits = "" if self._may_move() else "waiting for an operation or a recovery to end"
         return self._requests[request] or self._document("running", waits)
 
-    def take(self, slot: int, reply: LoadMeasured | ClientsChosen) -> None:
+    def handle(self, slot: int, reply: LoadMeasured | ClientsChosen) -> None:
         if reply.number != self._number or slot not in self._awaited:
             return
         self._awaited.remove(slot)
@@ -261,8 +261,8 @@ class Rebalancing:
         if len(machines) > 1 and plan_shares(measured, busy, tolerance, deviations) and tolerance <= UNEVEN:
             tolerance = EVEN  # or the tolerances between and within machines would add up
         for slots in machines:
-            for giver, some in plan_shares({one: measured[one] for one in slots}, busy, tolerance, deviations).items():
-                shares.setdefault(giver, []).extend(some)
+            for donor, some in plan_shares({one: measured[one] for one in slots}, busy, tolerance, deviations).items():
+                shares.setdefault(donor, []).extend(some)
         return shares
 
     def _replace_overloaded(self, busy: Mapping[int, float]) -> bool:
@@ -305,7 +305,7 @@ class Rebalancing:
             if not self._is_watching():
                 self._restart()
                 return
-            if max(self._overloaded.values(), default=0) < PATIENCE:
+            if max(self._overloaded.values(), default=0) < OVERLOADED_MEASUREMENTS:
                 self._await_interval()
                 return
             self._is_running = True
@@ -335,8 +335,8 @@ class Rebalancing:
     def _begin_moves(self) -> None:
         refusal = self._drop_refused()
         changes: Counter[int] = Counter()
-        for giver, chosen in self._chosen.items():
-            changes.update({giver: -sum(chosen.waiting.values()), **chosen.waiting})
+        for donor, chosen in self._chosen.items():
+            changes.update({donor: -sum(chosen.waiting.values()), **chosen.waiting})
         if not any(changes.values()):
             self._end("uneven", refusal or "the remaining clients must not move, or would overload another slice")
             return
@@ -365,7 +365,7 @@ class Rebalancing:
         """Cancel the moves to each taker whose budgets have no space for the next batches. Return a reason, or ""."""
         reason = ""
         for taker in self._slots:
-            fractions = {  # less than 1, which stands for a giver that leaves
+            fractions = {  # less than 1, which stands for a donor that leaves
                 slot: min(one.waiting[taker], BATCH_MAX) / (self._measured[slot].sessions + 1)
                 for slot, one in self._chosen.items()
                 if taker in one.waiting
@@ -379,17 +379,17 @@ class Rebalancing:
     def _shed(self) -> None:
         self._drop_refused()
         pace = self._settings.clients_per_s
-        givers = {slot: one.waiting for slot, one in self._chosen.items() if one.waiting}
-        if not givers:
+        donors = {slot: one.waiting for slot, one in self._chosen.items() if one.waiting}
+        if not donors:
             self._chosen = {}
             self._after(RECONNECT_MS if self._reconnects else 0, self._begin_interval)
             return
         self._after(0, self._shed)
-        for giver, waiting in givers.items():
+        for donor, waiting in donors.items():
             taker = max(waiting, key=waiting.__getitem__)
-            count = min(waiting[taker], BATCH_MAX, max(pace // len(givers), 1))
+            count = min(waiting[taker], BATCH_MAX, max(pace // len(donors), 1))
             join = self._shared.records[Peer(CONNECTION_POINT, taker)].join
-            self._ask(giver, ShedClients(self._number, taker, "" if join is None else join.client_address, count))
+            self._ask(donor, ShedClients(self._number, taker, "" if join is None else join.client_address, count))
             self._due_ms += 1000 * count // pace
 
     def _pause(self, what: str, reason: str) -> int:
@@ -428,8 +428,8 @@ class Rebalancing:
             "moved": self._moved,
             "reconnects": self._reconnects if self._chosen else 0,
             "moves": [
-                {"from": giver, "to": taker, "clients": count}
-                for giver, chosen in sorted(self._chosen.items())
+                {"from": donor, "to": taker, "clients": count}
+                for donor, chosen in sorted(self._chosen.items())
                 for taker, count in chosen.waiting.items()
             ],
             "connection_points": [

@@ -123,14 +123,14 @@ class SessionRegistry:
                 for client_id in [name for name, homes in self._homes.items() if slot in homes and name not in kept]:
                     self._not_at(client_id, slot)
                 for client_id in client_ids:
-                    self._is_home(client_id, slot)
+                    self._set_home(client_id, slot)
                 self._listed.add(slot)
             case DurableMoved(client_id):
-                self._is_home(client_id, slot)
+                self._set_home(client_id, slot)
             case DurableEnded(client_id):
                 self._not_at(client_id, slot)
 
-    def _is_home(self, client_id: str, slot: int) -> None:
+    def _set_home(self, client_id: str, slot: int) -> None:
         self._homes[client_id] = [*(home for home in self._homes.get(client_id, ()) if home != slot), slot]
 
     def handle(self, message: SessionOpened | SessionClosed) -> list[Instruction]:

@@ -38,9 +38,9 @@ class WrittenMarks:
     def __len__(self) -> int:
         return len(self.upto)
 
-    def take(self, matched: Matched) -> None:
+    def add(self, matched: Matched) -> None:
         """Update the watermarks from an output record. Each publisher's records must be passed in order."""
-        self._take(matched, range(len(matched.runs)))
+        self._add(matched, range(len(matched.runs)))
 
     def take_all(self, records: Sequence[Matched]) -> list[Key]:
         """Update the watermarks from output records. Return their publishers, with the most recent one last.
@@ -63,10 +63,10 @@ class WrittenMarks:
             if indexes:
                 effective.append((matched, indexes[::-1]))
         for matched, indexes in reversed(effective):
-            self._take(matched, indexes)
+            self._add(matched, indexes)
         return list(reversed(settled))
 
-    def _take(self, matched: Matched, indexes: Iterable[int]) -> None:
+    def _add(self, matched: Matched, indexes: Iterable[int]) -> None:
         """Update the watermarks from `matched.runs[index]`, for each of the indexes."""
         places: set[int] = set()
         for one in matched.hits:

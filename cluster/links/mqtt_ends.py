@@ -113,9 +113,9 @@ class _MqttEnd(End):
                 self._opened(packet)
 
     def tick(self, uptime_us: int) -> None:
-        patience_us = 2 * self._keep_alive_us if self.is_open else 1_000_000 * LOGIN_S
-        if uptime_us - self._heard_us > patience_us:
-            self.closing = f"nothing was heard of the broker for {patience_us // 1_000_000} s"
+        timeout_us = 2 * self._keep_alive_us if self.is_open else 1_000_000 * LOGIN_S
+        if uptime_us - self._heard_us > timeout_us:
+            self.closing = f"nothing was heard of the broker for {timeout_us // 1_000_000} s"
             self.is_outage = True
         elif self.is_open and 2 * (uptime_us - self._pinged_us) >= self._keep_alive_us:
             self._pinged_us = uptime_us
@@ -173,7 +173,7 @@ class MqttSource(_MqttEnd, Source):
 
     def _handle(self, packet: Packet, uptime_us: int) -> None:
         if isinstance(packet, PublishPacket):
-            self._take(packet, uptime_us)
+            self._add_reading(packet, uptime_us)
         elif isinstance(packet, SubackPacket):
             answers = zip(self._topics, packet.reasons, strict=False)
             refused = [f"{topic} ({_words(reason)})" for topic, reason in answers if reason >= Reason.UNSPECIFIED_ERROR]
@@ -181,7 +181,7 @@ class MqttSource(_MqttEnd, Source):
             self.is_subscribed = not refused
             self.owes_retained &= packet.packet_id != self._request
 
-    def _take(self, packet: PublishPacket, uptime_us: int) -> None:
+    def _add_reading(self, packet: PublishPacket, uptime_us: int) -> None:
         if len(self.arrivals) >= ARRIVALS_MAX or self._bytes > ARRIVAL_BYTES_MAX:
             if packet.qos:
                 self.closing = "the outbox takes no messages, so the broker must keep them"

@@ -40,7 +40,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     number: int
     buckets: int
     """The buckets of those keys, one bit for each."""
-    giver: int | None = None
+    donor: int | None = None
     """The part that had the keys before, until its results up to the queue position `position` are acknowledged.
 
     This part publishes nothing until then.
@@ -208,7 +208,7 @@ class DeviceRetired(Message, frozen=True, array_like=True, tag=117, gc=False):
 
 
 class DividePart(Message, frozen=True, array_like=True, tag=118, gc=False):
-    """Coordinator to connection point: give these buckets of the part `giver` to the new part `number` at `slot`.
+    """Coordinator to connection point: give these buckets of the part `donor` to the new part `number` at `slot`.
 
     The connection point may give fewer of them, or none. Repeated until the condition's parts have changed.
     """
@@ -216,7 +216,7 @@ class DividePart(Message, frozen=True, array_like=True, tag=118, gc=False):
     name: str
     generation: int
     number: int
-    giver: int
+    donor: int
     buckets: int
     slot: int
 
@@ -230,9 +230,9 @@ class PartReport(Message, frozen=True, array_like=True, tag=119, gc=False):
     """What has happened.
 
     large      the condition has enough keys to be divided
-    held       the new part has subscribed, and the giver needs a view change as a barrier
+    held       the new part has subscribed, and the donor needs a view change as a barrier
     given      the new part has its state
-    published  the giver's results from before the division are acknowledged
+    published  the donor's results from before the division are acknowledged
     """
     part: Part
 

@@ -41,7 +41,7 @@ class TransferSession(msgspec.Struct, frozen=True, array_like=True, tag_field="c
     """Unacknowledged notifications, encoded as (position, on-disk entry)."""
     marks: list[tuple[str, int, int]]
     """(publisher, instance, sequence) of the last publication that the session accepted from each publisher."""
-    folds: bytes = b""
+    rule_states: bytes = b""
     """The serialised rule state."""
     replays: bytes = b""
     """The serialised positions of the subscriptions with `since`."""

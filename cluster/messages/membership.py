@@ -125,7 +125,7 @@ class DisconnectClients(Message, frozen=True, array_like=True, tag=30, gc=False)
 
 
 class ClientsClosed(Message, frozen=True, array_like=True, tag=69, gc=False):
-    """The reply to the whole cluster's Drain: all that the next start needs has been passed to the store."""
+    """The reply to DisconnectClients: all that the next start needs has been passed to the store."""
 
 
 class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):

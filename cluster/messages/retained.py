@@ -160,7 +160,7 @@ class ReplacedRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="
     query: int
     higher: list[tuple[str, KeyHolder]]
     may_have_copy: bool = False
-    """Whether a peer may have a copy of a retained publication that the sender deleted. ReplaceRetained is then resent."""
+    """Whether a peer may have a retained publication that the sender deleted. ReplaceRetained is then resent."""
 
 
 AboutRetained = (

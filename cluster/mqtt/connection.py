@@ -394,7 +394,7 @@ class MqttConnection:
         elif type(frame) is Acknowledged:
             self._publishing.acknowledged(frame)
         elif type(frame) is NotifyValid:
-            self._delivering.notify_valid(frame)
+            self._delivering.notify_retained(frame)
         elif type(frame) is Done:
             # The frame does not show which part made the request, so it is offered to each.
             self._publishing.done(frame.request, has_deleted=frame.has_deleted)

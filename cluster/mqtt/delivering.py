@@ -95,7 +95,7 @@ class Delivering:
             at += length
             first += count
 
-    def notify_valid(self, frame: NotifyValid) -> None:
+    def notify_retained(self, frame: NotifyValid) -> None:
         """Deliver the retained messages for a new subscription."""
         plain = self._exchanges.takes_plain and retained_packets(frame, self._subscribing, self._link)
         if plain:

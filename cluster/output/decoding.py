@@ -167,7 +167,7 @@ def measure(disk: Disk, segment: Segment) -> MemoryTaken:
     """Decode a segment to measure the memory size of its rows. Raises as `read_batches`."""
     taken = MemoryTaken()
     for batch in read_batches(disk, segment, None, None, STEP_ROWS):
-        taken.take(pa.Table.from_batches([batch]))
+        taken.add(pa.Table.from_batches([batch]))
     return taken
 
 

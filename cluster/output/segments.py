@@ -94,7 +94,7 @@ class MemoryTaken:
         self.memory = self.step = 0
         self._rows = self._bytes = 0
 
-    def take(self, table: pa.Table) -> None:
+    def add(self, table: pa.Table) -> None:
         for first in range(0, len(table), STEP_ROWS):
             part = table.slice(first, STEP_ROWS)
             size = part.nbytes
@@ -125,7 +125,7 @@ class _Passing:
             self.epochs = _widened(self.epochs, int64s(table.column("epoch")))
             self.times = _widened(self.times, int64s(table.column("time_accepted")))
             self.rows += len(table)
-            self.taken.take(table)
+            self.taken.add(table)
             yield table
 
 

@@ -85,9 +85,9 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             try:
                 for batch in log.batches(segment, rows_max=ROW_GROUP):
                     table = pa.Table.from_batches([batch])
-                    checked.take(table)
-                    offsets.take(table)
-                    publications.take(table)
+                    checked.add(table)
+                    offsets.add(table)
+                    publications.add(table)
             except OffsetsGoneError:
                 continue  # deleted by retention during the check
             except OutputError as error:
@@ -113,7 +113,7 @@ class _SegmentCheck:
         self._first = self._last = -1
         self._rises = self._of_the_day = self._of_the_slot = True
 
-    def take(self, table: pa.Table) -> None:
+    def add(self, table: pa.Table) -> None:
         if not len(table):
             return
         offsets = int64s(table.column("offset"))
@@ -149,7 +149,7 @@ class _Duplicates:
         self.count = 0
         self.first = -1
 
-    def take(self, numbers: np.ndarray) -> None:
+    def add(self, numbers: np.ndarray) -> None:
         again = self.numbers.add(numbers)
         if len(again):
             least = int(again.min())
@@ -163,8 +163,8 @@ class _Offsets:
     def __init__(self) -> None:
         self._found = _Duplicates()
 
-    def take(self, table: pa.Table) -> None:
-        self._found.take(int64s(table.column("offset")))
+    def add(self, table: pa.Table) -> None:
+        self._found.add(int64s(table.column("offset")))
 
     def findings(self, log: Log, slot: int) -> Iterator[Finding]:
         found = self._found
@@ -189,9 +189,9 @@ class _Publications:
     def __init__(self) -> None:
         self._seen: dict[tuple[str, int], _Duplicates] = {}
 
-    def take(self, table: pa.Table) -> None:
+    def add(self, table: pa.Table) -> None:
         for key, sequences in _by_publisher(table):
-            self._seen.setdefault(key, _Duplicates()).take(sequences)
+            self._seen.setdefault(key, _Duplicates()).add(sequences)
 
     def findings(self) -> Iterator[Finding]:
         for (publisher, instance), one in sorted(self._seen.items()):

@@ -307,7 +307,7 @@ def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMark
                     marks.remove(key)
     for file in files:
         for rows in file.rows:
-            marks.take(rows.matched)
+            marks.add(rows.matched)
     return marks
 
 

@@ -1,7 +1,7 @@
 """What the payload decoders return, and the limits that they share.
 
-A decoder returns a *document*: a scalar, a list or a dict as in JSON, or a `DecodedReadings` for the formats that carry a
-sequence of readings.
+A decoder returns a *document*: a scalar, a list or a dict as in JSON, or a `DecodedReadings` for the formats that carry
+a sequence of readings.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Stateful rules on a subscription: alarms, silence detection, top k, rate limits, batching and aggregates.
 
 A rule consumes the publications that match the subscription's filter, and emits results to the subscriber. A running
-rule is a `RunningRule`, and its state for one key is a *row*. Rules run in connection points; this package does no I/O. See
-docs/reference/rules.md for the language.
+rule is a `RunningRule`, and its state for one key is a *row*. Rules run in connection points; this package does no I/O.
+See docs/reference/rules.md for the language.
 
     lexer              splits a rule's text into tokens
     expression         the syntax tree of conditions and values

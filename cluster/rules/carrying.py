@@ -42,52 +42,55 @@ class CarriedState:
 
     def __init__(
         self,
-        fold: RunningRule,
+        running_rule: RunningRule,
         query: ParsedRule,
         now_us: int,
         admits: Callable[[dict[str, Any]], bool | None] | None,
         *,
         keeps_history: bool,
     ) -> None:
-        self._old, self._new, self._now_us = fold.query, query, now_us
+        self._old, self._new, self._now_us = running_rule.query, query, now_us
         self._admits, self._keeps_history = admits, keeps_history
         self._old_rule, self._rule = (
-            None if one.when is None else ConditionRule(one, fold.limits, NO_CONTEXT) for one in (fold.query, query)
+            None if one.when is None else ConditionRule(one, running_rule.limits, NO_CONTEXT)
+            for one in (running_rule.query, query)
         )
-        self._has_other_values = value_needs(fold.query) != value_needs(query)
-        self._alarms = _alarms(fold)
-        state = self._state = fold.head()
-        fresh = RunningRule(query, now_us - state.skew_us, fold.limits)  # it has a row for each key in `expect`
-        state.query, state.timelines = query.text, dict(fold.timelines)
-        state.waiting = [one for one in fold.waiting() if self._is_admitted(one[1])]
-        state.clocks = dict(fold.clocks)
-        for key, row in fold.rows.items():
-            carried = self._row(row, fold.time_of_key(key, now_us), is_expected=key in fresh.rows)
+        self._has_other_values = value_needs(running_rule.query) != value_needs(query)
+        self._alarms = _alarms(running_rule)
+        state = self._state = running_rule.head()
+        fresh = RunningRule(query, now_us - state.skew_us, running_rule.limits)  # it has a row for each key in `expect`
+        state.query, state.timelines = query.text, dict(running_rule.timelines)
+        state.waiting = [one for one in running_rule.waiting() if self._is_admitted(one[1])]
+        state.clocks = dict(running_rule.clocks)
+        for key, row in running_rule.rows.items():
+            carried = self._row(row, running_rule.time_of_key(key, now_us), is_expected=key in fresh.rows)
             # A row whose alarm has ended stays until the key's next reading, so that undoing the edit restores the
             # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
             if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
                 state.rows[key] = carried
-        retired = set(fold.query.expected_keys()) - fold.rows.keys()
+        retired = set(running_rule.query.expected_keys()) - running_rule.rows.keys()
         for key, row in fresh.rows.items():
-            is_own = fold.buckets is None or fold.buckets & bucket_bit(key)
+            is_own = running_rule.buckets is None or running_rule.buckets & bucket_bit(key)
             if is_own and key not in state.rows and key not in retired:
                 state.rows[key] = row
                 state.timelines.pop(key, None)
                 if key in fresh.clocks:
                     state.clocks[key] = fresh.clocks[key]
 
-    def load(self, fold: RunningRule, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
+    def load(
+        self, running_rule: RunningRule, *, note: str, restates: bool
+    ) -> tuple[list[RuleResult], list[RuleResult]]:
         """Load the state into the new rule, and return the ends and the starts of alarms, numbered in that order.
 
         With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
         """
-        fold.resume(self._state, {})
-        before, after = self._alarms, _alarms(fold)
+        running_rule.resume(self._state, {})
+        before, after = self._alarms, _alarms(running_rule)
         ends = [self._end_of(one, note) for name, one in before.items() if restates or name not in after]
         starts = [one for name, one in after.items() if restates or name not in before]
         for one in (*ends, *starts):
-            fold.emitted += 1
-            one.number, one.at_us = fold.emitted, self._now_us
+            running_rule.emitted += 1
+            one.number, one.at_us = running_rule.emitted, self._now_us
         return ends, starts
 
     def _end_of(self, alarm: RuleResult, note: str) -> RuleResult:
@@ -141,8 +144,8 @@ class CarriedState:
             rule.adopt(row, None, needs_proof=True)
 
 
-def _alarms(fold: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
-    emitted = fold.emitted
-    found = {(one.key, one.what): one for one in fold.current()}
-    fold.emitted = emitted
+def _alarms(running_rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
+    emitted = running_rule.emitted
+    found = {(one.key, one.what): one for one in running_rule.current()}
+    running_rule.emitted = emitted
     return found

@@ -60,11 +60,14 @@ class _LargeRow:
 class RuleRecorder:
     """Converts the changes to a rule's state into storage records. Initially the whole state counts as changed."""
 
-    def __init__(self, fold: RunningRule) -> None:
-        self._fold = fold
-        waiting: dict[RuleInput, int | None] = {one: at for at, one in fold.waiting()}
-        self._changes = fold.table.changes = RuleChanges(
-            dict.fromkeys(fold.rows), waiting, dict.fromkeys(fold.clocks), dict.fromkeys(fold.timelines)
+    def __init__(self, running_rule: RunningRule) -> None:
+        self._running_rule = running_rule
+        waiting: dict[RuleInput, int | None] = {one: at for at, one in running_rule.waiting()}
+        self._changes = running_rule.table.changes = RuleChanges(
+            dict.fromkeys(running_rule.rows),
+            waiting,
+            dict.fromkeys(running_rule.clocks),
+            dict.fromkeys(running_rule.timelines),
         )
         self._large: dict[Key, _LargeRow] = {}
         self._head = b""
@@ -95,7 +98,7 @@ class RuleRecorder:
                 state.rows[name] = _row(data)
         if state is None or not steps.keys() <= state.rows.keys():
             raise ValueError("a record of the fold is missing")
-        self._fold.resume(state, steps)
+        self._running_rule.resume(state, steps)
         self._changes.rows.clear()
         if state.format == FORMAT:
             self._changes.clocks.clear()
@@ -112,11 +115,11 @@ class RuleRecorder:
         """Return the changes since the last call: the keys whose records to delete first, and the records to write."""
         removed: list[bytes] = []
         records: list[RuleRecord] = []
-        head = _encode(self._fold.head())
+        head = _encode(self._running_rule.head())
         if head != self._head:
             self._head = head
             records.append((HEAD, 0, head))
-        rows, changes = self._fold.rows, self._changes
+        rows, changes = self._running_rule.rows, self._changes
         for key, steps in changes.rows.items():
             large = self._large.pop(key, None)
             if large is not None and steps is not None:
@@ -137,7 +140,9 @@ class RuleRecorder:
                 if len(data) > SMALL_ROW_BYTES:
                     self._large[key] = _LargeRow(len(data))
         if changes.clocks or changes.timelines:
-            kind, times = (CLOCK, self._fold.clocks) if changes.clocks else (TIMELINE, self._fold.timelines)
+            kind, times = (
+                (CLOCK, self._running_rule.clocks) if changes.clocks else (TIMELINE, self._running_rule.timelines)
+            )
             for key in changes.clocks or changes.timelines:  # only a rule with `at` has clocks, and it has no timelines
                 if key in times:
                     records.append((kind + key, 0, _encode(times[key])))

@@ -1,4 +1,4 @@
-"""The types that all rules share: input readings, results, per-key state (*rows*), limits, and the `RuleType` interface.
+"""The types that all rules share: readings, results, per-key state (*rows*), limits, and the `RuleType` interface.
 
 Rows are serialised directly as msgpack arrays. The tag in the first element identifies the rule and the format, so a
 change to a row's fields needs a new tag, unless it appends one with a default. Timers are plain fields.

@@ -50,7 +50,7 @@ from cluster.rules.table import RowStep, RowTable
 from cluster.rules.windows import NEVER
 from cluster.wire.content import CONTENT, PLAIN_HEADS
 
-FOLD_SIZE, CHARACTER_SIZE = 1500, 70
+RULE_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
 TIMER_SLACK = 64
 """A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * scheduled keys + this number."""
@@ -122,7 +122,7 @@ class RunningRule:
 
     def _reset(self) -> None:
         self.close()
-        self.table.charge(FOLD_SIZE + CHARACTER_SIZE * len(self.query.text))
+        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self.query.text))
 
     def close(self) -> None:
         """Discard the state, and release its share of the memory budget."""
@@ -220,7 +220,7 @@ class RunningRule:
         own_us = min(own_us, now_us)
         is_late = own_us < self.clock_us
         if is_late or not self.query.ordered:
-            return self._fold(key, own_us, arrival, attributes, is_late)
+            return self._apply(key, own_us, arrival, attributes, is_late)
         self._buffer(key, own_us, arrival)
         if self.table.changes is not None:
             self.table.changes.waiting[arrival] = own_us
@@ -413,7 +413,7 @@ class RunningRule:
     def _next_waiting(self) -> list[RuleResult]:
         own_us, _, _, _, arrival, key = heappop(self._waiting)
         self._unbuffer(key, arrival)
-        return self._fire(own_us) + self._fold(key, own_us, arrival, _attributes.decode(arrival.payload), False)
+        return self._fire(own_us) + self._apply(key, own_us, arrival, _attributes.decode(arrival.payload), False)
 
     def _fire(self, until_us: int, most: int = NEVER) -> list[RuleResult]:
         """Fire the timers of all keys up to the rule time `until_us`, in time order, but at most `most`."""
@@ -440,7 +440,7 @@ class RunningRule:
             return self._forwarded.fire(key, due_us, self._skew_us)
         return self.table.fire(key) if self._event_time is None else self._event_time.advance(key, due_us)
 
-    def _fold(
+    def _apply(
         self, key: Key, at_us: int, arrival: RuleInput, attributes: dict[str, Any], is_late: bool
     ) -> list[RuleResult]:
         """Update the key's state with a reading that has no timestamp of its own, and return the results."""

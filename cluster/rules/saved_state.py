@@ -34,7 +34,7 @@ class SavedRuleState(msgspec.Struct, array_like=True):
     rows: dict[Key, AnyRow]
     waiting: list[tuple[int, RuleInput]]
     pause: tuple[int, int] = (0, 0)
-    """Start and end of the most recent outage, during which no reading could reach the rule; see `RunningRule.pause`."""
+    """Start and end of the latest outage, during which no reading could reach the rule; see `RunningRule.pause`."""
     parts: int = 0
     skew_us: int = 0
     """Wall-clock time minus rule time."""

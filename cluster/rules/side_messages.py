@@ -1,4 +1,4 @@
-"""Decides what an alarm does with a message that is not a reading, such as a will or a command (`cluster/payloads/device_messages.py`).
+"""Decides what an alarm does with a message that is not a reading, such as a will or a command (`device_messages.py`).
 
 Such a message often has its device's key, so a filter like `exists station` matches it by accident. The alarm uses it
 only if the subscription asks for it: `when` by reading one of its attributes, and `silent` by naming its side topic.

@@ -33,9 +33,9 @@ class Trial:
     def __init__(
         self, query: ParsedRule, since_us: int, limits: RuleLimits, budget: RuleBudget, context: Context
     ) -> None:
-        self.fold = RunningRule(query, since_us, limits, budget, context)
-        if self.fold.gateways is not None:
-            self.fold.gateways.live_us = NEVER
+        self.running_rule = RunningRule(query, since_us, limits, budget, context)
+        if self.running_rule.gateways is not None:
+            self.running_rule.gateways.live_us = NEVER
         self._now_us = since_us
         self._sequence = 0
         self._elapsed_us = 0
@@ -55,16 +55,16 @@ class Trial:
         Use this only for a rule without `at`.
         """
         self._now_us = max(self._now_us, time_us)
-        return self.fold.advance(self._now_us) if self.fold.due_us <= self._now_us else []
+        return self.running_rule.advance(self._now_us) if self.running_rule.due_us <= self._now_us else []
 
     def take(self, attributes: dict[str, Any]) -> list[RuleResult]:
         """Give the rule a reading that matches the filter. Raises RefusedError like `RunningRule.take`."""
         self._sequence += 1
         arrival = RuleInput(PUBLISHER, 1, self._sequence, self._now_us, _encode(attributes))
-        results = self.fold.take(arrival, attributes, self._now_us)
-        key = self.fold.last_key
-        if key is not None and self.fold.skips.latest is None and key in self.fold.clocks:
-            newest_us = self.fold.clocks[key].newest_us
+        results = self.running_rule.take(arrival, attributes, self._now_us)
+        key = self.running_rule.last_key
+        if key is not None and self.running_rule.skips.latest is None and key in self.running_rule.clocks:
+            newest_us = self.running_rule.clocks[key].newest_us
             before_us, elapsed_us = self._latest.get(key, (newest_us, self._elapsed_us))
             self._elapsed_us = max(self._elapsed_us, elapsed_us + newest_us - before_us)
             self._latest[key] = newest_us, self._elapsed_us
@@ -72,18 +72,18 @@ class Trial:
 
     def finish(self) -> list[RuleResult]:
         """Return the results that are still due at the end of the recording."""
-        fold = self.fold
-        has_periods = fold.query.every is not None
-        if fold.query.at is None:
-            for name in fold.gateways.known if fold.gateways else ():
-                fold.confirm(name, NEVER)
-            return fold.finish(NEVER // 2 if has_periods else self._now_us)
+        running_rule = self.running_rule
+        has_periods = running_rule.query.every is not None
+        if running_rule.query.at is None:
+            for name in running_rule.gateways.known if running_rule.gateways else ():
+                running_rule.confirm(name, NEVER)
+            return running_rule.finish(NEVER // 2 if has_periods else self._now_us)
         last_us = max((newest_us for newest_us, _ in self._latest.values()), default=0)
         results: list[RuleResult] = []
-        for key, clock in list(fold.clocks.items()):
+        for key, clock in list(running_rule.clocks.items()):
             if key in self._latest:
                 until_us = min(last_us, clock.newest_us + self._elapsed_us - self._latest[key][1])
             else:
                 until_us = clock.newest_us + self._elapsed_us  # listed in `expect`, or without a usable reading
-            results += fold.flush(key, NEVER // 2 if has_periods else max(until_us, clock.newest_us))
+            results += running_rule.flush(key, NEVER // 2 if has_periods else max(until_us, clock.newest_us))
         return results

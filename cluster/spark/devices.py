@@ -1,4 +1,4 @@
-"""The Spark version of `cluster/payloads/device_messages.py`, for rows of the log whose `strings` still have the content."""
+"""The Spark version of `device_messages.py`, for rows of the log whose `strings` still have the content."""
 
 from __future__ import annotations
 

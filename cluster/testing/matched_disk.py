@@ -58,7 +58,7 @@ class SlotRows:
         """Add the rows of an output record, and advance each publisher's last written sequence number."""
         self.rows += rows_of(matched)
         self.stamps += [next(_stamps)] * matched.rows
-        self.marks.take(matched)
+        self.marks.add(matched)
 
     def sync(self) -> int | None:
         """Make all rows durable, and return the serial number of the last write.

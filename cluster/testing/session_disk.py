@@ -47,7 +47,7 @@ class _Rows:
     marks: dict[tuple[str, int], int] = field(default_factory=dict)
     subscriptions: dict[int, SaveSubscription] = field(default_factory=dict)
     segments: dict[int, tuple[int, int, bytes]] = field(default_factory=dict)  # by last position
-    folds: dict[int, dict[bytes, dict[int, bytes]]] = field(default_factory=dict)  # by number, key and part
+    rule_states: dict[int, dict[bytes, dict[int, bytes]]] = field(default_factory=dict)  # by number, key and part
 
 
 class SessionDisk:
@@ -57,7 +57,7 @@ class SessionDisk:
         self.dead_letters: list[bytes] = []
         self._sessions: dict[int, _Rows] = {}
         self._took: dict[tuple[str, int], int] = {}
-        self._valid: dict[tuple[str, int, int], SaveRetained] = {}
+        self._retained: dict[tuple[str, int, int], SaveRetained] = {}
         self._withdrawals: dict[SaveWithdrawal, None] = {}  # an ordered set, oldest first
         self._listening_us = 0
         self._births: dict[bytes, SaveBirth] = {}
@@ -88,7 +88,9 @@ class SessionDisk:
         """Simulate a restart: lose the queued writes, and delete the rule state of closed subscriptions."""
         self._waiting.clear()
         for rows in self._sessions.values():
-            rows.folds = {number: keys for number, keys in rows.folds.items() if number in rows.subscriptions}
+            rows.rule_states = {
+                number: keys for number, keys in rows.rule_states.items() if number in rows.subscriptions
+            }
 
     def _write(self, write: Write) -> None:
         match write:
@@ -103,9 +105,9 @@ class SessionDisk:
             case SaveBirth(key):
                 self._births[key] = write
             case SaveRetained(publisher, instance, sequence):
-                self._valid[publisher, instance, sequence] = write
+                self._retained[publisher, instance, sequence] = write
             case RemoveRetained(publisher, instance, sequence):
-                self._valid.pop((publisher, instance, sequence), None)
+                self._retained.pop((publisher, instance, sequence), None)
             case SaveWithdrawal():
                 self._withdrawals.pop(write, None)
                 self._withdrawals[write] = None
@@ -130,13 +132,13 @@ class SessionDisk:
             case RemoveSubscription(_, number):
                 rows.subscriptions.pop(number, None)
             case SaveRule(_, number, removed, records):
-                keys = rows.folds.setdefault(number, {})
+                keys = rows.rule_states.setdefault(number, {})
                 for key in removed:
                     keys.pop(key, None)
                 for key, part, record in records:
                     keys.setdefault(key, {})[part] = record
             case RemoveRule(_, number):
-                rows.folds.pop(number, None)
+                rows.rule_states.pop(number, None)
             case Append(_, first, last, entries):
                 rows.segments[last] = (first, last, entries)
             case Discard(_, upto):
@@ -160,7 +162,7 @@ class SessionDisk:
                 [(*publisher, sequence) for publisher, sequence in sorted(rows.marks.items())],
                 {
                     number: sorted((key, *part) for key, parts in keys.items() for part in parts.items())
-                    for number, keys in rows.folds.items()
+                    for number, keys in rows.rule_states.items()
                 },
             )
             for session, rows in sorted(self._sessions.items())
@@ -168,5 +170,5 @@ class SessionDisk:
         took = [SaveWatermark(*key, sequence) for key, sequence in self._took.items()]
         births = sorted(one for one in self._births.values() if one.record)
         return Recovered(
-            sessions, took, list(self._valid.values()), list(self._withdrawals), self._listening_us, births
+            sessions, took, list(self._retained.values()), list(self._withdrawals), self._listening_us, births
         )

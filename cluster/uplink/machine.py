@@ -195,7 +195,7 @@ class Uplink:
             for entry in entries:
                 # It is older than whatever has been retained under its key since.
                 entry.queued_us, entry.reading.key, entry.reading.valid_for_ms = outbox.running_us, "", 0
-            outbox.take(entries)
+            outbox.add(entries)
             outbox.store.clear_refused()
             outbox.count(REFUSED, -len(entries))
         return len(entries)
@@ -302,7 +302,7 @@ class Uplink:
         selected = self.retained.readings(running_us)
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
-        outbox.take(entries)
+        outbox.add(entries)
         outbox.count(TAKEN, sum(not one.reading.is_notice for one in entries))
         outbox.state.mark = source.mark
         if (births := source.unsaved_births()) is not None:

@@ -70,7 +70,7 @@ class Outbox:
             self.count(outcome, number)
             self.state.last_loss = (self.running_us, description)
 
-    def take(self, entries: Sequence[Entry]) -> None:
+    def add(self, entries: Sequence[Entry]) -> None:
         state = self.state
         rows = [
             Waiting(place, entry.reading.stored_key or None, _encode(entry))

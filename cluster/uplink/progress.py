@@ -1,7 +1,7 @@
 """Decides when an uplink can report that it has delivered everything up to some time.
 
-A rule at the destination asks for that before it fires a timer on forwarded readings (`cluster/rules/forwarded.py`). The
-answer waits until the backlog has drained, and until everything sent before it has been acknowledged.
+A rule at the destination asks for that before it fires a timer on forwarded readings (`cluster/rules/forwarded.py`).
+The answer waits until the backlog has drained, and until everything sent before it has been acknowledged.
 """
 
 from __future__ import annotations

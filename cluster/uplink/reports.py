@@ -44,7 +44,7 @@ Slot = tuple[str, Key, int]
 class Contribution(NamedTuple):
     """What one reading adds to one report."""
 
-    report: PlacedReport
+    report: RunningReport
     slot: Slot
     at_us: int
     values: list[Any]
@@ -57,7 +57,7 @@ class Contribution(NamedTuple):
         return is_finite and len(msgspec.msgpack.encode(self.attributes)) <= ATTRIBUTES_BYTES
 
 
-class PlacedReport:
+class RunningReport:
     """One placed report. The constructor raises FilterError if this gateway cannot run its rule."""
 
     def __init__(self, placed: PlacedReport, form: NormalForm, permitted: NormalForm) -> None:
@@ -97,7 +97,7 @@ class PlacedReports:
 
     def __init__(self, reports: Sequence[PlacedReport] = (), publishes: str = "") -> None:
         self.ids = {one.id for one in reports}
-        self.running: list[PlacedReport] = []
+        self.running: list[RunningReport] = []
         self.wanted: NormalForm = ()
         self.unsummarised: NormalForm = ()
         self.problem = ""
@@ -109,7 +109,7 @@ class PlacedReports:
                 if len(self.running) >= REPORTS_MAX:
                     raise FilterError(f"a gateway summarises for at most {REPORTS_MAX} reports")
                 permitted = permitted or parse(publishes or "true", WIDEST_LIMITS).normal_form
-                self.running.append(PlacedReport(one, form, permitted))
+                self.running.append(RunningReport(one, form, permitted))
             except FilterError as error:
                 self.unsummarised += form
                 self.problem = f"the report {one.rule[:100]!r} cannot run here: {error.reason}"

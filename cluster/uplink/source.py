@@ -163,7 +163,7 @@ class SubscribingSource(ProtocolClient, Source):
 
     def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
         if isinstance(frame, frames.Notify):
-            self._take(frame)
+            self._add_readings(frame)
         elif isinstance(frame, frames.Welcome):
             self._resume(frame)
         elif isinstance(frame, frames.Done | frames.Refused) and frame.request in self._pending:
@@ -204,7 +204,7 @@ class SubscribingSource(ProtocolClient, Source):
             self._open_twins(held)
         self.is_subscribed = self.is_subscribed or not self._pending
 
-    def _take(self, frame: frames.Notify) -> None:
+    def _add_readings(self, frame: frames.Notify) -> None:
         numbers, at = columns.unpack(UINT32, frame.numbers), 0
         session, taken = self.mark
         unasked = {WITHDRAWALS, REMOVALS, *[WANTED] * self.keeps_all}

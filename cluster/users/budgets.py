@@ -46,7 +46,7 @@ class Bucket:
         self._now_ms = now_ms
         return self.left
 
-    def take(self, tokens: float, now_ms: int) -> None:
+    def spend(self, tokens: float, now_ms: int) -> None:
         """Remove tokens, going into debt if there are too few."""
         self.refill(now_ms)
         self.left -= tokens
@@ -78,13 +78,13 @@ class PublishingBudget:
 
     def publish(self, count: int, size: int, now_ms: int) -> None:
         if self._counts:
-            self._publications.take(count, now_ms)
+            self._publications.spend(count, now_ms)
         if self._bytes is not None:
-            self._bytes.take(size, now_ms)
+            self._bytes.spend(size, now_ms)
 
     def refuse(self, count: int, now_ms: int) -> None:
         """Charge refused publications to the rate limit, at a higher price because they cost the cluster more."""
-        self._publications.take(count * self._refused_counts, now_ms)
+        self._publications.spend(count * self._refused_counts, now_ms)
 
     def available(self, now_ms: int) -> tuple[int | None, int | None]:
         """Return how many (publications, bytes) each client may send now. None means unlimited."""
@@ -136,7 +136,7 @@ class FailedLogins:
 
     def failed(self, user: str, address: str, now_ms: int) -> None:
         bucket = self._buckets.pop((user, address), None) or Bucket(FAILURES, FAILURES_MS, now_ms)
-        bucket.take(1, now_ms)
+        bucket.spend(1, now_ms)
         self._buckets[user, address] = bucket
         for _ in range(2):  # evict up to two entries per insertion, so that refilled buckets do not pile up
             oldest = next(iter(self._buckets.values()))

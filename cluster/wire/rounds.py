@@ -1,8 +1,8 @@
 """Packs a round of device readings into one run, which access points and matchers forward without decoding it.
 
-A *round* is the single readings (`Run.is_single_reading`) that a connection point accepts between two RoundEnded events,
-usually in one poll of the devices' sockets. Each reading keeps its publisher's name, instance and sequence number, so
-`unpacked` restores exactly the runs that were packed.
+A *round* is the single readings (`Run.is_single_reading`) that a connection point accepts between two RoundEnded
+events, usually in one poll of the devices' sockets. Each reading keeps its publisher's name, instance and sequence
+number, so `unpacked` restores exactly the runs that were packed.
 """
 
 from __future__ import annotations

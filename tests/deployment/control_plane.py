@@ -17,7 +17,7 @@ from pathlib import Path
 from bench.common.servers import LOOPBACK, find_program, serving, unused_port
 from tests.support.outside import KUBERAY_CRD
 from tests.support.processes import printed
-from tests.support.waiting import PATIENCE_S, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, wait_for
 
 ANY_RAY_CLUSTER = """
 apiVersion: apiextensions.k8s.io/v1
@@ -44,7 +44,7 @@ class Kubernetes:
         self._numbers = itertools.count(1)
 
     def attempt(self, script, **options):
-        options |= {"env": self._environment, "timeout": PATIENCE_S}
+        options |= {"env": self._environment, "timeout": WAIT_LIMIT_S}
         return subprocess.run(["bash", "-euc", script], capture_output=True, text=True, **options)
 
     def run(self, script, **options):
@@ -102,7 +102,7 @@ class Kubernetes:
             pod, address = f"{name}-{kind}-{number}", f"192.0.2.{number}"
             labels = {"cluster": name, "node-type": kind, "group": group.get("groupName", "headgroup")}
             self.create("Pod", pod, {f"ray.io/{key}": labels[key] for key in labels}, spec=group["template"]["spec"])
-            self.run(f"kubectl wait --timeout {PATIENCE_S}s --for condition=PodScheduled pod/{pod}")
+            self.run(f"kubectl wait --timeout {WAIT_LIMIT_S}s --for condition=PodScheduled pod/{pod}")
             self._set_ready(pod, kind == "head", phase="Running", podIP=address, podIPs=[{"ip": address}])
         ready = {"type": "HeadPodReady", "status": "True", "reason": "Ready", "message": ""}
         conditions = [ready | {"lastTransitionTime": "2026-01-01T00:00:00Z"}]
@@ -119,7 +119,7 @@ class Kubernetes:
                 self._set_ready(pod, f"http://{name}-head-svc:8265" in container["command"])
         (pod,) = self.get(query)
         self.patch_status(f"pod/{pod}", phase="Succeeded")
-        self.run(f"kubectl wait --timeout {PATIENCE_S}s --for condition=complete job/{job['metadata']['name']}")
+        self.run(f"kubectl wait --timeout {WAIT_LIMIT_S}s --for condition=complete job/{job['metadata']['name']}")
 
     def _set_ready(self, pod, is_ready, **status):
         self.patch_status(f"pod/{pod}", conditions=[{"type": "Ready", "status": str(is_ready)}], **status)

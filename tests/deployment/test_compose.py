@@ -20,7 +20,7 @@ from tests.support.metrics.pipeline_dashboard import dashboard_rows
 from tests.support.output.pipeline_oracle import eventually
 from tests.support.outside import needs_programs
 from tests.support.processes import end, listens_at, printed, tree
-from tests.support.waiting import PATIENCE_S, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -134,7 +134,7 @@ def test_the_broker_in_the_image_brings_a_reading_to_the_dashboard_and_stops(pro
             assert listens_at(tree(process.pid)) <= {LOOPBACK, "::1"}
             run("kittiwake", "status")
             run("kittiwake", "stop")
-            assert process.wait(PATIENCE_S) == 0
+            assert process.wait(WAIT_LIMIT_S) == 0
         finally:
             end(process)
             print(log.read_text())

@@ -23,7 +23,7 @@ from bench.common.servers import PostgresServer, unused_port
 from cluster import KittiwakeError, connect
 from cluster.config import ClientPort, Config, Metrics, MqttSettings, RaySettings, StoreSettings, Timing, Transitions
 from tests.support.autoscaling import layer
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 CPUS = {1: 9, 2: 8}
 """A node's capacity in processes, by the fewest nodes. One connection point fits on the fewest, and four do not."""
@@ -88,7 +88,7 @@ def write_policy(folder):
 async def until(admin, nodes, points, slices_each=0):
     """Wait until the cluster is calm with this many worker nodes and connection points, and return the workers."""
     begun_s = time.monotonic()
-    while time.monotonic() < begun_s + PATIENCE_S:
+    while time.monotonic() < begun_s + WAIT_LIMIT_S:
         with contextlib.suppress(KittiwakeError):  # the coordinator is moving
             status = await admin.status()
             workers = [one for one in status["machines"] if one["cpus"]]
@@ -141,7 +141,7 @@ async def story(config, fewest):
             coordinators = [next(one["node"] for one in workers if one["coordinator"])]
             if config.store.url is not None:
                 begun_s = time.monotonic()
-                (machine,) = await admin.drain(coordinators[0], timeout_s=PATIENCE_S, progress=note)
+                (machine,) = await admin.drain(coordinators[0], timeout_s=WAIT_LIMIT_S, progress=note)
                 note(f"{machine['state']} in {time.monotonic() - begun_s:.1f} s")
                 assert (machine["state"], count_actors()[machine["node"]]) == ("drained", 0)
                 coordinators += [one["node"] for one in (await admin.status())["machines"] if one["coordinator"]]

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from actors.launch import Broker
 from cluster.metrics import METRICS, Kind
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 NAMES = {metric.name: metric for metric in METRICS}
 
@@ -21,7 +21,7 @@ Samples = dict[tuple[str, tuple[str, ...]], float]
 
 
 def get(address: str, path: str = "/metrics") -> str:
-    with urllib.request.urlopen(f"http://{address}{path}", timeout=PATIENCE_S) as answer:
+    with urllib.request.urlopen(f"http://{address}{path}", timeout=WAIT_LIMIT_S) as answer:
         text: str = answer.read().decode()
         return text
 

@@ -21,7 +21,7 @@ from cluster.errors import KittiwakeError
 from tests.live.prometheus_server import SCRAPE_S
 from tests.support.metrics.rules import rules
 from tests.support.processes import Up, lives
-from tests.support.waiting import PATIENCE_S, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, wait_for
 
 
 def control_service(up: Up) -> int:
@@ -100,8 +100,8 @@ def has_data(series: list[Series]) -> bool:
 
 
 async def until(condition: Callable[[], T], what: str) -> T:
-    """Poll Prometheus until `condition` returns a true value, and return it; fail with `what` after PATIENCE_S."""
-    deadline = time.monotonic() + PATIENCE_S
+    """Poll Prometheus until `condition` returns a true value, and return it; fail with `what` after WAIT_LIMIT_S."""
+    deadline = time.monotonic() + WAIT_LIMIT_S
     while True:
         answer = await asyncio.to_thread(condition)
         if answer:
@@ -115,7 +115,7 @@ WAVES = Transitions(wave_groups=256)  # a dozen waves for two new slices; defaul
 
 async def scale(broker: Broker, **target: Any) -> dict[str, Any]:
     """Scale, assert that the operation succeeded with the fewest possible moves, and return it."""
-    operation = await broker.admin.scale(**target, timeout_s=PATIENCE_S)
+    operation = await broker.admin.scale(**target, timeout_s=WAIT_LIMIT_S)
     assert operation["state"] == "done", operation["reason"]
     assert operation["groups_moved"] == operation["groups_minimum"]
     return operation
@@ -123,7 +123,7 @@ async def scale(broker: Broker, **target: Any) -> dict[str, Any]:
 
 async def slots(broker: Broker, layer: str) -> list[int]:
     """Return a layer's slots once all departing slices have left."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_LIMIT_S):
         while True:
             members = (await broker.admin.status())["members"]
             if all(row["state"] == "serving" for row in members):
@@ -136,7 +136,7 @@ Document = dict[str, Any]
 
 async def seen(broker: Broker, holds: Callable[[Document], bool]) -> Document:
     """Wait until the cluster is serving and its status satisfies `holds`; return the status."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_LIMIT_S):
         while True:
             try:
                 status = await broker.status()
@@ -175,5 +175,5 @@ class Terminal:
         assert text in self._err.read_text()
 
     def output(self):
-        assert self.process.wait(PATIENCE_S) == 0, self._err.read_text()
+        assert self.process.wait(WAIT_LIMIT_S) == 0, self._err.read_text()
         return self._out.read_text("utf-8-sig").splitlines()

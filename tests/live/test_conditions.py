@@ -17,7 +17,7 @@ from cluster.config import ClientPort, Config, FoldingSettings, Layers
 from tests.live.durable_support import pytestmark as live_marks
 from tests.live.recovery_support import back, member
 from tests.support.processes import PATIENT, eventually
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = live_marks
 
@@ -70,7 +70,7 @@ def test_each_result_is_published_once_while_its_home_leaves_and_is_killed(tmp_p
     async def disturb(broker):
         await numbers.more()
         assert {one["connection_point"] for one in await broker.admin.conditions()} == {0, 1}
-        assert (await broker.admin.scale(connection_points=1, timeout_s=PATIENCE_S))["state"] == "done"
+        assert (await broker.admin.scale(connection_points=1, timeout_s=WAIT_LIMIT_S))["state"] == "done"
         await numbers.more()
         former = await member(broker, "connection_point", 0)
         os.kill(former["pid"], signal.SIGKILL)
@@ -91,7 +91,7 @@ def test_each_result_is_published_once_while_its_home_leaves_and_is_killed(tmp_p
                 present = await anext(await newcomer.subscribe("condition == 'sum'", initial="valid"))
                 assert (present.number, present.initial) == (numbers.count, True)
 
-    asyncio.run(asyncio.wait_for(story(), 4 * PATIENCE_S))
+    asyncio.run(asyncio.wait_for(story(), 4 * WAIT_LIMIT_S))
     assert numbers.sums["sum"] == list(accumulate(range(1, numbers.count + 1)))
     assert numbers.sums["sum-of-sums"] == list(accumulate(numbers.sums["sum"]))
 
@@ -136,7 +136,7 @@ def test_a_divided_condition_counts_each_reading_once_while_it_spreads_and_a_par
     async def disturb(broker):
         nonlocal done
         await spread(broker, 2)
-        assert (await broker.admin.scale(connection_points=3, timeout_s=PATIENCE_S))["state"] == "done"
+        assert (await broker.admin.scale(connection_points=3, timeout_s=WAIT_LIMIT_S))["state"] == "done"
         await spread(broker, 3)
         former = await member(broker, "connection_point", 1)
         os.kill(former["pid"], signal.SIGKILL)
@@ -156,5 +156,5 @@ def test_a_divided_condition_counts_each_reading_once_while_it_spreads_and_a_par
                 retained = await (await newcomer.subscribe("condition == 'count'", initial="valid")).caught_up()
                 assert sorted((one.per, one.attributes["n"]) for one in retained) == [(one, rounds) for one in counts]
 
-    asyncio.run(asyncio.wait_for(story(), 4 * PATIENCE_S))
+    asyncio.run(asyncio.wait_for(story(), 4 * WAIT_LIMIT_S))
     assert counts == {station: list(range(1, rounds + 1)) for station in counts}

@@ -22,7 +22,7 @@ from tests.live.ray_nodes import ray_cluster, raylet_of
 from tests.live.support import Machine, finished, settings_for
 from tests.support.processes import lives, parent
 from tests.support.sinks import Receiver
-from tests.support.waiting import PATIENCE_S, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, wait_for
 
 
 def pids(status):
@@ -96,7 +96,7 @@ def test_a_kill_at_each_step_of_a_replacement_loses_nothing(victim, store_url, t
         sides.reverse()
 
     async def scenario():
-        async with MixedFleet(port, rate=20, timeout_s=PATIENCE_S, backoff_max_s=1) as fleet:
+        async with MixedFleet(port, rate=20, timeout_s=WAIT_LIMIT_S, backoff_max_s=1) as fleet:
             for step in (one for one in KILLS if one.startswith(victim)):
                 traffic = asyncio.create_task(fleet.run())
                 await asyncio.to_thread(switch, step)

@@ -18,7 +18,7 @@ from cluster.config import ClientPort, Config, ProcessSettings
 from tests.live.durable_support import pytestmark  # noqa: F401
 from tests.live.recovery_support import back, member
 from tests.support.processes import PATIENT, eventually
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 FILTERS = ("no2 > 60 or o3 > 60", 'station starts_with "S1" and not (o3 < 50)')
 WINDOW = 32
@@ -142,7 +142,7 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
 
     async def story() -> None:
         async with launch(config) as broker, contextlib.AsyncExitStack() as stack:
-            assert (await broker.admin.scale(connection_points=2, timeout_s=PATIENCE_S))["state"] == "done"
+            assert (await broker.admin.scale(connection_points=2, timeout_s=WAIT_LIMIT_S))["state"] == "done"
             # Both sessions begin at the second connection point, one of them beside its publishers.
             attached = await stack.enter_async_context(here.connect())
             attached_stream = await here.begin(attached)
@@ -163,7 +163,7 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
                         await asyncio.sleep(0.05)
 
                 # Remove the connection point that hosts the sessions.
-                assert (await broker.admin.scale(connection_points=1, timeout_s=PATIENCE_S))["state"] == "done"
+                assert (await broker.admin.scale(connection_points=1, timeout_s=WAIT_LIMIT_S))["state"] == "done"
                 async with deadline():
                     while await slots(broker) != [0]:
                         await asyncio.sleep(0.05)

@@ -28,7 +28,7 @@ from cluster.client import connect
 from tests.live.support import Terminal
 from tests.support.manual import ROOT, blocks, marked, page
 from tests.support.processes import PATIENT, end, eventually
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 from tests.support.web.browser import CHROMIUM, chromium, opened
 
 pytestmark = [
@@ -113,7 +113,7 @@ class Fleet:
                     ssl.create_default_context(cafile=self.home / "ca.pem"),
                     self.port + 2 + TRUCKS.index(name) % 2,
                 )
-                login = {"username": name, "password": self.secrets[name], "tls_context": tls, "timeout": PATIENCE_S}
+                login = {"username": name, "password": self.secrets[name], "tls_context": tls, "timeout": WAIT_LIMIT_S}
                 client = await stack.enter_async_context(aiomqtt.Client("127.0.0.1", port, **login))
             for number in range(1, 4) if name in SILENT.values() else itertools.count(1):
                 if name in BY_SDK:

@@ -30,7 +30,7 @@ from cluster.wire import frames
 from cluster.wire.codec import encode_frame
 from tests.support.processes import COMMAND, Up, eventually
 from tests.support.users.tokens import ISSUER, keys, public, token
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = pytest.mark.live
 
@@ -88,7 +88,7 @@ def up(tmp_path_factory: pytest.TempPathFactory, directory: str) -> Iterator[Up]
 def test_guests_come_in_as_the_directory_and_their_tokens_say(up: Up) -> None:
     async def story() -> None:
         url = up.endpoints[0]
-        more = {"connect_timeout_s": PATIENCE_S, "reconnect": False}
+        more = {"connect_timeout_s": WAIT_LIMIT_S, "reconnect": False}
         async with connect(url, user="luis", password=PASSWORD, **more) as luis:
             stream = await luis.subscribe("exists n")
             now = int(time.time())
@@ -107,7 +107,7 @@ def test_a_client_is_disconnected_when_its_token_expires(up: Up) -> None:
     async def story() -> None:
         ends = int(time.time()) + 10
         password = token(exp=ends, iat=ends - 60, role="all")
-        ana = await connect(up.endpoints[0], password=password, connect_timeout_s=PATIENCE_S, reconnect=False)
+        ana = await connect(up.endpoints[0], password=password, connect_timeout_s=WAIT_LIMIT_S, reconnect=False)
         await eventually(lambda: ana.closed)
         assert time.time() >= ends - 0.1  # the connection point looks at the clock every 50 ms
         with pytest.raises(ConnectionLostError) as raised:
@@ -121,7 +121,7 @@ def test_the_console_opens_with_the_printed_key_and_for_an_operator_of_the_direc
     async def story() -> None:
         await eventually(lambda: "/cluster#" in up.stderr)
         url, key = re.findall(r"(\S+/cluster)#(\S+)", up.stderr)[0]
-        device = connect(up.endpoints[0], user="device", password=SECRET, connect_timeout_s=PATIENCE_S)
+        device = connect(up.endpoints[0], user="device", password=SECRET, connect_timeout_s=WAIT_LIMIT_S)
         async with aiohttp.ClientSession() as http, device:
 
             async def ask(name, bearer="", **body):
@@ -139,17 +139,17 @@ def test_the_console_opens_with_the_printed_key_and_for_an_operator_of_the_direc
                 (listener,) = (await (await ask("clients", key, prefix="luis/console")).json())["clients"]
                 assert listener["sent"] == 1
 
-    asyncio.run(asyncio.wait_for(story(), PATIENCE_S))
+    asyncio.run(asyncio.wait_for(story(), WAIT_LIMIT_S))
 
 
 async def log_in(url: str) -> None:
     """Log in by every method, with both valid and invalid credentials."""
     for user, password in (("device", SECRET), ("maria", PASSWORD), ("maria", PASSWORD)):
-        async with connect(url, user=user, password=password, connect_timeout_s=PATIENCE_S) as client:
+        async with connect(url, user=user, password=password, connect_timeout_s=WAIT_LIMIT_S) as client:
             await client.publish({"n": 1})
     for user, password in (("device", WRONG), ("maria", WRONG), (WRONG[:5], WRONG)):
         with pytest.raises(ConnectionLostError, match="the name or the secret is wrong"):
-            await connect(url, user=user, password=password, connect_timeout_s=PATIENCE_S)
+            await connect(url, user=user, password=password, connect_timeout_s=WAIT_LIMIT_S)
 
 
 def send_damaged(port: int) -> None:
@@ -168,7 +168,7 @@ def test_a_secret_shows_nowhere(up: Up) -> None:
     send_damaged(int(url.rpartition(":")[2]))
     environment = {**os.environ, "KITTIWAKE_USER": "device", "KITTIWAKE_PASSWORD": SECRET}
     done = subprocess.run(
-        [*COMMAND, "pub", "--url", url], input=b'{"n": 2}\n', capture_output=True, env=environment, timeout=PATIENCE_S
+        [*COMMAND, "pub", "--url", url], input=b'{"n": 2}\n', capture_output=True, env=environment, timeout=WAIT_LIMIT_S
     )
     assert done.returncode == 0, done.stderr
 
@@ -176,7 +176,7 @@ def test_a_secret_shows_nowhere(up: Up) -> None:
     seen = {"pub": done.stdout + done.stderr, "status": repr(status).encode()}
     for member in status["members"]:
         if member.get("metrics_address"):
-            with urllib.request.urlopen(f"http://{member['metrics_address']}/metrics", timeout=PATIENCE_S) as page:
+            with urllib.request.urlopen(f"http://{member['metrics_address']}/metrics", timeout=WAIT_LIMIT_S) as page:
                 seen[f"metrics of {member['layer']}"] = page.read()
     arguments = [
         Path(f"/proc/{pid}/cmdline").read_bytes() for pid in up.family if Path(f"/proc/{pid}/cmdline").exists()

@@ -17,7 +17,7 @@ import pytest
 
 from tests.live.mqtt_support import ports
 from tests.support.processes import printed
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 __all__ = ["ports"]
 
@@ -29,12 +29,12 @@ def test_mosquittos_programs_over_two_connection_points(ports: list[int]) -> Non
     where = ["-h", "127.0.0.1", "-q", "1", "-V", "mqttv5"]
     command = ["mosquitto_sub", *where, "-p", str(ports[1]), "-t", "where/no2 > 40/live/#", "-v", "-C", "1"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as listening:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_LIMIT_S
         # The client does not report when it has subscribed, so keep publishing.
         while listening.poll() is None and time.monotonic() < deadline:
             for value in (39, 41):
                 sent = [*where, "-p", str(ports[0]), "-t", "live/28", "-m", json.dumps({"no2": value})]
-                subprocess.run(["mosquitto_pub", *sent], check=True, timeout=PATIENCE_S)
+                subprocess.run(["mosquitto_pub", *sent], check=True, timeout=WAIT_LIMIT_S)
         listening.kill()
         assert listening.stdout is not None
         assert listening.stdout.read() == 'where/no2 > 40/live/28 {"no2": 41}\n'
@@ -58,7 +58,7 @@ def test_paho(ports: list[int], version: Any) -> None:
     client.on_message = received
     client.connect("127.0.0.1", ports[0])
     client.loop_start()
-    assert is_done.wait(PATIENCE_S)
+    assert is_done.wait(WAIT_LIMIT_S)
     client.disconnect()
     client.loop_stop()
     assert came == [("paho/1", b"\xff\0")]
@@ -67,7 +67,7 @@ def test_paho(ports: list[int], version: Any) -> None:
 def test_aiomqtt(ports: list[int]) -> None:
     async def talk() -> None:
         async with (
-            asyncio.timeout(PATIENCE_S),
+            asyncio.timeout(WAIT_LIMIT_S),
             aiomqtt.Client("127.0.0.1", ports[0]) as publisher,
             aiomqtt.Client("127.0.0.1", ports[1]) as subscriber,
         ):

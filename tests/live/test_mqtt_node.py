@@ -13,7 +13,7 @@ import pytest
 from tests.live.mqtt_support import ports  # noqa: F401
 from tests.support.outside import NODE, PREFIX
 from tests.support.processes import end, printed
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -44,7 +44,7 @@ def flows(port, version):
 async def seen_by_node_red(port):
     """Publish 30, 45, 60 and 20, and return the values that each Node-RED node forwarded."""
     seen, ready, ended = defaultdict(list), set(), set()
-    async with deadline(), aiomqtt.Client("127.0.0.1", port, timeout=PATIENCE_S) as client:
+    async with deadline(), aiomqtt.Client("127.0.0.1", port, timeout=WAIT_LIMIT_S) as client:
         await client.subscribe("seen/#", qos=1)
 
         async def publish():
@@ -117,6 +117,6 @@ const { connectAsync } = require(library);
 
 
 def test_mqtt_js_over_websocket(ports):  # noqa: F811
-    said = printed([NODE, "-e", MQTT_JS, str(PREFIX / "node_modules/mqtt"), *map(str, ports)], timeout_s=PATIENCE_S)
+    said = printed([NODE, "-e", MQTT_JS, str(PREFIX / "node_modules/mqtt"), *map(str, ports)], timeout_s=WAIT_LIMIT_S)
     expected = ['where/no2 > 40/js/28 {"no2":41}', "burst in order: true", "$SYS/broker/version kittiwake"]
     assert said.splitlines() == expected * 2

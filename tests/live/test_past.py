@@ -16,7 +16,7 @@ from cluster.output.reader import open_log
 from tests.live.output_support import pytestmark, rows_in  # noqa: F401
 from tests.live.recovery_support import strike
 from tests.support.processes import PATIENT
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 SENSORS, DEVICES = 4, 6
 
@@ -39,7 +39,7 @@ class Story:
                 await asyncio.sleep(0.03)
 
     async def device(self, name, port):
-        async with aiomqtt.Client("127.0.0.1", port, identifier=name, timeout=PATIENCE_S) as client:
+        async with aiomqtt.Client("127.0.0.1", port, identifier=name, timeout=WAIT_LIMIT_S) as client:
             for n in itertools.count():
                 await client.publish("d", f'{{"from": "{name}", "n": {n}}}', qos=1)
                 self.acknowledged[name] = n + 1
@@ -103,7 +103,7 @@ def test_late_subscribers_get_everything_once_and_in_order(tmp_path):
                 await client.publish({"from": "end", "n": 0})
         return story
 
-    story = asyncio.run(asyncio.wait_for(run(), 2 * PATIENCE_S))
+    story = asyncio.run(asyncio.wait_for(run(), 2 * WAIT_LIMIT_S))
     expected = {name: list(range(count)) for name, count in story.acknowledged.items()}
     assert len(story.received) == 12
     for name, received in story.received.items():

@@ -33,7 +33,7 @@ from tests.support.metrics.queries import selectors
 from tests.support.metrics.rules import ALERTS, RECORDED
 from tests.support.processes import PATIENT
 from tests.support.selection import slow
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = [
     pytest.mark.live,
@@ -78,14 +78,14 @@ async def kill_matcher(broker: Broker) -> None:
     members = (await broker.status())["members"]
     victim = next(row for row in members if row["layer"] == "matcher")
     os.kill(victim["pid"], signal.SIGKILL)
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_LIMIT_S):
         while (await broker.status())["recovered"] < 1:
             await asyncio.sleep(0.05)
 
 
 async def shown(broker: Broker) -> None:
     """Wait until `kittiwake top` shows the traffic and all slices; while a matcher was dead nothing was delivered."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + WAIT_LIMIT_S
     while True:
         seen = screen(await snapshot(broker.admin), 120, 40)
         serving = [line for line in seen if " serving " in line]
@@ -137,7 +137,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Promethe
                 await until(lambda: len(server.now("up == 1")) == 5, "not every slice is found")
                 async with traffic(broker):
                     for sizes in ({"matchers": 3, "exit_points": 2}, {"matchers": 2, "access_points": 2}):
-                        operation = await broker.admin.scale(**sizes, timeout_s=PATIENCE_S)
+                        operation = await broker.admin.scale(**sizes, timeout_s=WAIT_LIMIT_S)
                         assert operation["state"] == "done", operation["reason"]
                     await kill_matcher(broker)
                     await until(lambda: len(server.now("up == 1")) == 8, "newcomers are not found, or leavers kept")

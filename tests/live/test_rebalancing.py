@@ -10,7 +10,7 @@ import pytest
 from bench.common.brokers import KITTIWAKE, command_process
 from bench.common.process import free_ports
 from bench.fleet.mixed import MixedFleet
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares the ports")]
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reas
 def test_devices_spread_over_an_added_connection_point(tmp_path, automatic):
     async def kittiwake(*words):
         command = [*KITTIWAKE, *words, "--config", str(tmp_path / "config.yaml")]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=PATIENCE_S)
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=WAIT_LIMIT_S)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
@@ -32,7 +32,7 @@ def test_devices_spread_over_an_added_connection_point(tmp_path, automatic):
             if not automatic:
                 assert "would move, of which 0 would reconnect" in await kittiwake("rebalance", "--plan")
                 assert "moved; the load is even" in await kittiwake("rebalance")
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_LIMIT_S):
                 while (plan := json.loads(await kittiwake("rebalance", "--plan", "--json")))["state"] != "even":
                     pass
             assert len(json.loads(await kittiwake("transitions", "--json"))) == 1

@@ -27,7 +27,7 @@ from tests.live.recovery_support import (
 from tests.live.traffic import traffic
 from tests.support.processes import lives
 from tests.support.selection import slow
-from tests.support.waiting import PATIENCE_S, deadline, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, deadline, wait_for
 
 KILLED = (("matcher", 0), ("access_point", 1), ("exit_point", 0))
 STOPPED = (("exit_point", 1), ("access_point", 0), ("matcher", 1))
@@ -78,7 +78,7 @@ def test_any_role_may_die(live: Lasting) -> None:
         assert status["recovered"] == before + 4
         assert status["recoveries"][-1]["replaced"] == ["connection_point 1"]
         async with traffic(broker):  # the connection point keeps its address
-            operation = await broker.admin.scale(matchers=3, timeout_s=PATIENCE_S)
+            operation = await broker.admin.scale(matchers=3, timeout_s=WAIT_LIMIT_S)
             assert operation["state"] == "done"
 
     live.run(story())
@@ -141,9 +141,9 @@ def test_a_replacing_key_has_one_winner_after_a_crash(live: Lasting) -> None:
 
 def test_mqtt_and_the_sdk_get_equal_sets_while_matchers_grow_and_a_connection_point_dies(live: Lasting) -> None:
     async def story() -> None:
-        assert (await live.broker.admin.scale(matchers=1, timeout_s=PATIENCE_S))["state"] == "done"
+        assert (await live.broker.admin.scale(matchers=1, timeout_s=WAIT_LIMIT_S))["state"] == "done"
         async with mixed_traffic(live.broker, live.config.mqtt.port):
-            assert (await live.broker.admin.scale(matchers=3, timeout_s=PATIENCE_S))["state"] == "done"
+            assert (await live.broker.admin.scale(matchers=3, timeout_s=WAIT_LIMIT_S))["state"] == "done"
             await strike(live.broker, "connection_point", 1)
 
     live.run(story())
@@ -153,13 +153,13 @@ def test_mqtt_and_the_sdk_get_equal_sets_while_copies_are_added_killed_and_remov
     async def story() -> None:
         broker = live.broker
         async with mixed_traffic(broker, live.config.mqtt.port):
-            assert (await broker.admin.scale(matchers=1, matcher_copies=2, timeout_s=PATIENCE_S))["state"] == "done"
+            assert (await broker.admin.scale(matchers=1, matcher_copies=2, timeout_s=WAIT_LIMIT_S))["state"] == "done"
             rows = (await broker.status())["members"]
             for slot in [row["slot"] for row in rows if (row["layer"], row["state"]) == ("matcher", "serving")]:
                 await strike(broker, "matcher", slot)
-                repair = await broker.admin.wait((await broker.status())["operation"]["number"], PATIENCE_S)
+                repair = await broker.admin.wait((await broker.status())["operation"]["number"], WAIT_LIMIT_S)
                 assert (repair["state"], repair["former_copies"], repair["copies"]) == ("done", 1, 2)
-            assert (await broker.admin.scale(matcher_copies=1, timeout_s=PATIENCE_S))["state"] == "done"
+            assert (await broker.admin.scale(matcher_copies=1, timeout_s=WAIT_LIMIT_S))["state"] == "done"
 
     live.run(story())
 
@@ -192,7 +192,7 @@ def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live:
             smallest = {"access_points": 1, "matchers": 1, "exit_points": 1}
             for target in (smallest, {"matchers": 3}, {"matchers": 1}, {"connection_points": 1}):
                 await fleet.fail_freezer(north)
-                assert (await broker.admin.scale(**target, timeout_s=PATIENCE_S))["state"] == "done"
+                assert (await broker.admin.scale(**target, timeout_s=WAIT_LIMIT_S))["state"] == "done"
             for layer in ("matcher", "access_point", "exit_point"):
                 await fleet.fail_freezer(north)
                 await kill(layer)
@@ -220,7 +220,7 @@ def test_a_cluster_that_was_killed_comes_back_with_its_view(live: Lasting) -> No
     """This test must run last, because it kills the shared cluster and starts a new one."""
 
     async def kill() -> tuple[int, list[int]]:
-        assert (await live.broker.admin.scale(matchers=1, timeout_s=PATIENCE_S))["state"] == "done"
+        assert (await live.broker.admin.scale(matchers=1, timeout_s=WAIT_LIMIT_S))["state"] == "done"
         pids = [row["pid"] for row in (await live.broker.status())["members"]]
         for pid in pids:
             os.kill(pid, signal.SIGKILL)

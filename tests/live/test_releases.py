@@ -107,7 +107,7 @@ async def publish_and_read(url, n):
             found.append(await anext(subscription))
         return found
 
-    async with asyncio.timeout(processes.PATIENCE_S), connect(url) as client:
+    async with asyncio.timeout(processes.WAIT_LIMIT_S), connect(url) as client:
         if n == 1:
             await client.define("changes", "exists n then when n > 0 per n")
             await client.publish({"last": 0}, key="last", valid_for=3600)
@@ -217,4 +217,4 @@ def test_a_gateway_or_link_forwards_again_after_its_rollback(kind, tmp_path):
                         pass  # a rollback may repeat readings
 
     with contextlib.ExitStack() as stack:
-        asyncio.run(asyncio.wait_for(forward(stack), 2 * processes.PATIENCE_S))
+        asyncio.run(asyncio.wait_for(forward(stack), 2 * processes.WAIT_LIMIT_S))

@@ -27,7 +27,7 @@ from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from tests.live.support import control_service
 from tests.support.processes import COMMAND, Up
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 pytestmark = pytest.mark.live
 
@@ -38,7 +38,7 @@ RATE = 2500
 LIMIT = 100
 """Publications per second that the user greedy may send, with all its CLIENTS."""
 CLIENTS = 10
-OPTIONS: dict[str, Any] = {"password": SECRET, "connect_timeout_s": PATIENCE_S}
+OPTIONS: dict[str, Any] = {"password": SECRET, "connect_timeout_s": WAIT_LIMIT_S}
 
 
 @pytest.fixture(scope="module")
@@ -251,6 +251,6 @@ def test_clients_log_in_subscribe_and_publish_without_rays_control_service(up: U
 
     os.kill(control_service(up), signal.SIGKILL)
     try:
-        asyncio.run(asyncio.wait_for(story(), PATIENCE_S))
+        asyncio.run(asyncio.wait_for(story(), WAIT_LIMIT_S))
     finally:
         up.kill()  # a clean shutdown would wait for the control service

@@ -19,7 +19,7 @@ from tests.live.lasting import Lasting, lasting
 from tests.live.support import WAVES, scale, slots
 from tests.live.traffic import traffic
 from tests.support.processes import PATIENT, lives, parent, tree
-from tests.support.waiting import PATIENCE_S, deadline, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, deadline, wait_for
 
 pytestmark = [
     pytest.mark.live,
@@ -83,7 +83,7 @@ def test_slices_are_replaced(live: Lasting) -> None:
             old = {layer: await slots(live.broker, layer) for layer in layers}
             for layer in layers:
                 (slot,) = old[layer]
-                operation = await open_admin(live.config).replace(layer, slot, timeout_s=PATIENCE_S)
+                operation = await open_admin(live.config).replace(layer, slot, timeout_s=WAIT_LIMIT_S)
                 assert operation["state"] == "done"
                 assert operation["former"][layer] == [slot]
             for layer in layers:
@@ -157,7 +157,7 @@ def test_a_newcomer_that_is_killed_ends_the_operation_and_nothing_else(live: Las
         async with traffic(live.broker):
             before = (await live.broker.admin.status())["epoch"]
             known = set(tree(os.getpid()))
-            scaling = asyncio.create_task(live.broker.admin.scale(matchers=2, timeout_s=PATIENCE_S))
+            scaling = asyncio.create_task(live.broker.admin.scale(matchers=2, timeout_s=WAIT_LIMIT_S))
             async with deadline():
                 while (victim := newcomer(known)) is None:
                     await asyncio.sleep(0.001)

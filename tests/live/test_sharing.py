@@ -19,7 +19,7 @@ from tests.live.output_support import rows_in
 from tests.live.support import follows, pids, seen, stands_by
 from tests.support.brokers.edge import write_users
 from tests.support.processes import COMMAND, eventually, lives, printed
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = [
     pytest.mark.live,
@@ -143,7 +143,7 @@ def test_a_cluster_splits_merges_scales_and_loses_its_shared_process(tmp_path):
                 await eventually(lambda old=former: not lives(old))
                 await made.flow()
 
-            assert (await broker.admin.scale(matchers=2, timeout_s=PATIENCE_S))["state"] == "done"
+            assert (await broker.admin.scale(matchers=2, timeout_s=WAIT_LIMIT_S))["state"] == "done"
             assert pids(await seen(broker, in_processes(2))).count(home) == 4
             await made.flow()
         return made

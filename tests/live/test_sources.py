@@ -13,7 +13,7 @@ from tests.live.recovery_support import pytestmark as pytestmark
 from tests.live.recovery_support import strike
 from tests.live.support import scale, slots
 from tests.support.processes import PATIENT
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 STATIONS = range(12)
 OWED, PROBED = 0, 7
@@ -66,7 +66,7 @@ def test_the_right_sources_are_awake_after_scaling_and_kills(tmp_path):
                 chosen = selected()
                 assert len(await city.sources().list()) == len(STATIONS)
                 async with await city.subscribe(f"station == {PROBED}") as probe:
-                    await probe.awake(PATIENCE_S)
+                    await probe.awake(WAIT_LIMIT_S)
                     for source in sources:
                         await source.publish(no2=no2)
                     assert (await anext(probe)).attributes["no2"] == no2

@@ -17,7 +17,7 @@ from cluster.errors import KittiwakeError
 from tests.live.support import follows, pids, seen, stands_by
 from tests.live.traffic import traffic
 from tests.support.processes import PATIENT
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 pytestmark = [
     pytest.mark.live,
@@ -90,7 +90,7 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             os.kill(fourth["coordinator"]["standby_pid"], signal.SIGKILL)
             os.kill(fourth["coordinator"]["pid"], signal.SIGKILL)
             await seen(broker, follows(fourth))
-            assert (await broker.admin.scale(matchers=2, timeout_s=PATIENCE_S))["state"] == "done"
+            assert (await broker.admin.scale(matchers=2, timeout_s=WAIT_LIMIT_S))["state"] == "done"
             trips = made.round_trips
             async with deadline():
                 while made.round_trips < trips + 3:

@@ -26,7 +26,7 @@ from cluster.messages import DATA_LAYERS
 from tests.live.traffic import traffic
 from tests.support.processes import COMMAND, Up, end, listens_at, tree
 from tests.support.selection import slow
-from tests.support.waiting import PATIENCE_S, deadline, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, deadline, wait_for
 
 pytestmark = pytest.mark.live
 
@@ -309,10 +309,10 @@ def test_kittiwake_stop_returns_when_no_process_is_left(small: Up) -> None:
     assert small.process is not None
     small.family |= tree(small.process.pid)
     command = [*COMMAND, "stop", "--config", str(small.config_path)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=2 * WAIT_LIMIT_S, check=False)
     assert done.returncode == 0, done.stderr
     assert small.process.wait() == 0
     assert small.left_over() == []
     assert small.stderr.rstrip().endswith("kittiwake: down")
-    again = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    again = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_LIMIT_S, check=False)
     assert (again.returncode, again.stderr.startswith("Error: no cluster ")) == (1, True)

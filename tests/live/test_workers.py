@@ -13,7 +13,7 @@ import pytest
 from bench.common.brokers import KITTIWAKE, command_process
 from bench.common.process import free_ports
 from bench.fleet.mixed import MixedFleet
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = [
     pytest.mark.live,
@@ -26,13 +26,13 @@ pytestmark = [
 def test_workers_serve_the_mixed_fleet(tmp_path, placement):
     async def kittiwake(*words):
         command = [*KITTIWAKE, *words, "--json", "--config", str(tmp_path / "config.yaml")]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=PATIENCE_S)
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=WAIT_LIMIT_S)
         assert done.returncode == 0 or words == ("status",), done.stdout + done.stderr
         return json.loads(done.stdout)
 
     async def workers(count, without=None):
         """Wait until this many workers serve, and nothing else. Return their pids."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while True:
                 status = await kittiwake("status")
                 pids = Counter(row.get("pid") for row in status["members"])

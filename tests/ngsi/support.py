@@ -11,7 +11,7 @@ import yaml
 
 from cluster.users.secrets import made_secret, stored_secret
 from tests.support.brokers.edge import edge_broker
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 from tests.support.web.ngsi import Api, endpoint, ngsi_api
 
 
@@ -25,7 +25,7 @@ class Command:
         self.process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "actors.cli", *self.arguments, stdout=asyncio.subprocess.PIPE
         )
-        address = await asyncio.wait_for(self.process.stdout.readline(), 3 * PATIENCE_S)
+        address = await asyncio.wait_for(self.process.stdout.readline(), 3 * WAIT_LIMIT_S)
         assert address, f"kittiwake {self.arguments[0]} has exited"
         return address.decode().strip()
 

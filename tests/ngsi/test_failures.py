@@ -12,7 +12,7 @@ from actors.storage.ngsi_key import import_ngsi_key, ngsi_key
 from cluster.errors import ConfigError
 from tests.ngsi.support import processes
 from tests.support.brokers.edge import edge_broker, edge_config
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 from tests.support.web.ngsi import endpoint, ngsi_api
 
 
@@ -31,7 +31,7 @@ def test_the_server_outlives_a_restart_of_its_cluster_but_not_a_reset(tmp_path):
             for file in tmp_path.glob("*.db*"):
                 file.unlink()
             async with edge_broker(tmp_path):
-                await asyncio.wait([api.maintenance], timeout=PATIENCE_S)
+                await asyncio.wait([api.maintenance], timeout=WAIT_LIMIT_S)
                 assert "reset" in str(api.maintenance.exception())
                 await stack.aclose()
 
@@ -78,7 +78,7 @@ def test_a_server_that_was_cut_off_does_not_displace_its_successor(tmp_path, mon
             async with ngsi_api(broker.config) as second:
                 await second.upsert("R1", n=3)
                 healed.set()
-                await asyncio.wait([first.maintenance], timeout=PATIENCE_S)
+                await asyncio.wait([first.maintenance], timeout=WAIT_LIMIT_S)
                 assert "another server" in str(first.maintenance.exception())
                 await second.upsert("R2", n=4)
             async with ngsi_api(broker.config) as third:

@@ -66,7 +66,7 @@ from tests.support.brokers.links import publish
 from tests.support.inputs.payloads import metric, sparkplug
 from tests.support.mqtt.device import Device
 from tests.support.sinks import Receiver, running
-from tests.support.waiting import PATIENCE_S, deadline, until
+from tests.support.waiting import WAIT_LIMIT_S, deadline, until
 from tests.support.web.browser import served
 from tests.support.web.http_api import ServedApi, login, set_users
 from tests.support.web.ngsi import ngsi_api
@@ -327,7 +327,7 @@ class World:
         hello = ConnectPacket(version=5, client_id="browser", username=user, password=f"{user}-secret".encode())
         for packet in (hello, *packets):
             await socket.send_bytes(encode(packet, 5))
-            await socket.receive_bytes(timeout=PATIENCE_S)
+            await socket.receive_bytes(timeout=WAIT_LIMIT_S)
         return socket
 
     def _record(self, way, socket):

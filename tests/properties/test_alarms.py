@@ -27,7 +27,7 @@ from bench.fleet.mixed import MixedFleet
 from cluster.config import load_config
 from cluster.users.secrets import stored_secret
 from tests.support.sinks import Receiver
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = pytest.mark.live
 
@@ -72,7 +72,7 @@ class Scenario:
     async def crash(self):
         before = await self.admin.status()
         os.kill(next(one["pid"] for one in before["members"] if one["layer"] == "connection_point"), signal.SIGKILL)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while len((await self.admin.status())["recoveries"]) == len(before["recoveries"]):
                 await asyncio.sleep(0.1)
 
@@ -80,7 +80,7 @@ class Scenario:
         self.editor += "x"
         version = (await self.admin.users())["version"]
         self.write_users()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_LIMIT_S):
             while (users := await self.admin.users())["version"] == version or users["waiting"]:
                 await asyncio.sleep(0.1)
 
@@ -134,7 +134,7 @@ class Scenario:
             for view in views:
                 if (found := await view()) != expected:
                     differed_s = time.monotonic()
-                    assert differed_s - begun_s < PATIENCE_S, (view.__name__, found - expected, expected - found)
+                    assert differed_s - begun_s < WAIT_LIMIT_S, (view.__name__, found - expected, expected - found)
             await asyncio.sleep(0.3)
 
     async def run(self, rounds):

@@ -360,7 +360,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
     promises = [0]
     told: set[int] = set()  # client acknowledgements that reached the session
     seen: set[int] = set()
-    underway: list[int] = []
+    pending: list[int] = []
     refused: set[int] = set()
     unwanted: set[int] = set()  # they match subscription 1 alone, which is closed
     alone: set[int] = set()
@@ -379,9 +379,9 @@ def test_random_operations_and_crashes(seed: int) -> None:
             seen.add(position)
             program.had.add(position)
             refused.discard(position)
-            if position in underway:
-                underway.remove(position)
-            underway.append(position)
+            if position in pending:
+                pending.remove(position)
+            pending.append(position)
 
     def done(positions: list[int]) -> None:
         told.update(positions)
@@ -411,34 +411,34 @@ def test_random_operations_and_crashes(seed: int) -> None:
         elif operation < 0.6:
             session.retry_due(rng.choice([0, 60_000]))
             note(home.take())
-        elif operation < 0.7 and underway:
+        elif operation < 0.7 and pending:
             # A client does not acknowledge notifications that it wants redelivered.
-            position = min([rng.choice(underway), *(one - 1 for one in refused)])
-            upto = [one for one in underway if one <= position]
+            position = min([rng.choice(pending), *(one - 1 for one in refused)])
+            upto = [one for one in pending if one <= position]
             assert session.consume(position)
             done(upto)
-            underway = [one for one in underway if one > position]
-        elif operation < 0.78 and underway:
-            chosen = rng.sample(underway, rng.randint(1, len(underway)))
+            pending = [one for one in pending if one > position]
+        elif operation < 0.78 and pending:
+            chosen = rng.sample(pending, rng.randint(1, len(pending)))
             assert session.acknowledge(chosen)
             done(chosen)
-            underway = [one for one in underway if one not in chosen]
-        elif operation < 0.8 and underway and connected:
-            chosen = rng.sample(underway, 1)
+            pending = [one for one in pending if one not in chosen]
+        elif operation < 0.8 and pending and connected:
+            chosen = rng.sample(pending, 1)
             assert session.refuse(chosen, 0)
             refused.update(chosen)
-            underway = [one for one in underway if one not in chosen]
+            pending = [one for one in pending if one not in chosen]
         elif 0.8 < operation < 0.83 and connected and not closed:
-            closed = not alone.isdisjoint(underway) or rng.random() < 0.1  # prefer closing with notifications in flight
+            closed = not alone.isdisjoint(pending) or rng.random() < 0.1  # prefer closing with notifications in flight
             if not closed:
                 continue
             close()
             program.done |= alone & program.had  # the client skips those it has already received
-            unwanted |= alone - set(underway)  # those in flight may still be acknowledged
+            unwanted |= alone - set(pending)  # those in flight may still be acknowledged
         elif operation < 0.93:
             if connected:
                 session.detach(0)
-                underway.clear()
+                pending.clear()
                 refused.clear()
                 unwanted |= alone if closed else set()
             else:
@@ -451,7 +451,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             connected = not connected
         elif operation < 0.97:
             home.crash()
-            underway.clear()
+            pending.clear()
             refused.clear()
             lost = {one for one in told if one in home.session._queue.entries}
             assert len(lost) <= window, f"{len(lost)} acknowledged ones come again"
@@ -471,7 +471,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
     if connected:
         home.session.detach(0)
         unwanted |= alone if closed else set()
-    underway.clear()
+    pending.clear()
     home.session.attach(10_000, 1)
     home.sync()
     rest = home.take()

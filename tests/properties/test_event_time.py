@@ -43,21 +43,21 @@ def device(rng, key="A"):
 def results(rule, stream, late_s, rng=None):
     """Return the results for the key A. With `rng`, the rule is sometimes stored and read back."""
     query = parse_rule(f"{rule} per k at t" + f" late {late_s}s" * bool(late_s))
-    fold, found, disk = RunningRule(query, START_S * SECOND), [], {}
-    recorder = RuleRecorder(fold)
+    running_rule, found, disk = RunningRule(query, START_S * SECOND), [], {}
+    recorder = RuleRecorder(running_rule)
     for number, (second, attributes) in enumerate(sorted(stream, key=lambda one: one[0])):
         now_us = round((START_S + second) * SECOND)
-        found += fold.advance(now_us - GRACE)
-        found += fold.take(arrival_of(number, now_us / SECOND, attributes), attributes, now_us)
+        found += running_rule.advance(now_us - GRACE)
+        found += running_rule.take(arrival_of(number, now_us / SECOND, attributes), attributes, now_us)
         if rng is not None and rng.random() < 0.3:
             removed, written = recorder.take()
             disk = {place: one for place, one in disk.items() if place[0] not in removed}
             disk |= {one[:2]: one for one in written}
             if rng.random() < 0.3:
-                fold = RunningRule(query, now_us)
-                recorder = RuleRecorder(fold)
+                running_rule = RunningRule(query, now_us)
+                recorder = RuleRecorder(running_rule)
                 recorder.read(sorted(disk.values()))
-    found += fold.advance((START_S + 5000) * SECOND)
+    found += running_rule.advance((START_S + 5000) * SECOND)
     return [
         (one.what, one.at_us, one.since_us, one.rank, one.late, one.values)
         for one in found

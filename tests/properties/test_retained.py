@@ -68,7 +68,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 room = len(store) < limit and store.bytes + len(payload) + KEPT_BYTES <= store._settings.bytes
                 fresh = key not in store and key not in withdrawn
                 if way == "take":
-                    store.take(key, kept)
+                    store.adopt(key, kept)
                     saved.add(key)
                 else:
                     assert (store.add(key, kept) is None) == (room or not fresh)
@@ -117,7 +117,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 assert found == sorted(one for one in valid if parse(text).matches(model[one][1]))
         assert len(store) == len(model)
         saved &= set(model)
-        assert {(one.publisher, one.instance, one.sequence) for one in disk.read().valid} == saved
+        assert {(one.publisher, one.instance, one.sequence) for one in disk.read().retained} == saved
         store.check()
     store.expire(now_ms + 100)
     assert all(expires_ms is None for expires_ms, _ in model.values()) or len(store) < len(model)
@@ -153,7 +153,7 @@ def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_li
             leaving = rng.choice(sorted(stores))
             entries = list(stores.pop(leaving).entries(None, 0))
             for key, kept in entries:
-                stores[min(stores)].take(*inward(outward(key, kept, 0), 0))
+                stores[min(stores)].adopt(*inward(outward(key, kept, 0), 0))
             initial.ask(stores)
         if rng.random() < 0.2 and not live:
             # From a random publication on, all of that publisher's publications also arrive live, even those already

@@ -50,21 +50,21 @@ def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
                 writes = []
                 saved = RunningRule(query, now_us)
                 recorder = RuleRecorder(saved)
-                recorder.read(store.read().sessions[0].folds[0])
+                recorder.read(store.read().sessions[0].rule_subscriptions[0])
                 assert (saved.rows, saved.waiting(), saved.size) == (whole.rows, whole.waiting(), whole.size)
-                for fold in (saved, whole):
-                    fold.pause(now_us, now_us + SECOND)
+                for running_rule in (saved, whole):
+                    running_rule.pause(now_us, now_us + SECOND)
 
 
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("rule", ["every 1h", "when mean(x, 1h) > 5 per all", "when x > 5 per all ordered"])
 def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
-    fold = RunningRule(parse_rule(rule), 0)
-    recorder, written = RuleRecorder(fold), 0
+    running_rule = RunningRule(parse_rule(rule), 0)
+    recorder, written = RuleRecorder(running_rule), 0
     for number in range(5000):
-        fold.take(arrival_of(number, number / 10, {"x": 1.5}), {"x": 1.5}, 1000 * SECOND)
+        running_rule.take(arrival_of(number, number / 10, {"x": 1.5}), {"x": 1.5}, 1000 * SECOND)
         written += sum(len(record) for _, _, record in recorder.take()[1])
-    assert len(fold.encoded()) > 50_000
+    assert len(running_rule.encoded()) > 50_000
     assert written / 5000 < 200
 
 
@@ -79,12 +79,12 @@ def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
 )
 def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
     """One reading arrives at 0 s. The connection point is down from 120 to 720 s, then receives the backlog."""
-    fold = RunningRule(parse_rule(rule), 0)
-    found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
-    fold.pause(120 * SECOND, 720 * SECOND)
+    running_rule = RunningRule(parse_rule(rule), 0)
+    found = running_rule.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
+    running_rule.pause(120 * SECOND, 720 * SECOND)
     for time in resent:
-        found += fold.take(arrival_of(1, time, {"x": 1}), {"x": 1}, 720 * SECOND)
-    assert changes(found + fold.advance(2000 * SECOND)) == told
+        found += running_rule.take(arrival_of(1, time, {"x": 1}), {"x": 1}, 720 * SECOND)
+    assert changes(found + running_rule.advance(2000 * SECOND)) == told
 
 
 @pytest.mark.parametrize(
@@ -100,14 +100,14 @@ def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
 )
 def test_a_reading_that_is_retransmitted_after_two_outages_counts_neither(rule, accepted_s, expected) -> None:
     """The connection point is down from 120 to 720 s, and from 730 to 930 s."""
-    fold = RunningRule(parse_rule(rule), 0)
+    running_rule = RunningRule(parse_rule(rule), 0)
     for begin_s, end_s in ((120, 720), (730, 930)):
-        restarted = RunningRule(fold.query, 0)
-        restarted.restore(fold.encoded())
-        fold = restarted
-        fold.pause(begin_s * SECOND, end_s * SECOND)
-    found = fold.take(arrival_of(0, accepted_s, {"x": 1}), {"x": 1}, 930 * SECOND)
-    assert changes(found + fold.advance(1500 * SECOND)) == expected
+        restarted = RunningRule(running_rule.query, 0)
+        restarted.restore(running_rule.encoded())
+        running_rule = restarted
+        running_rule.pause(begin_s * SECOND, end_s * SECOND)
+    found = running_rule.take(arrival_of(0, accepted_s, {"x": 1}), {"x": 1}, 930 * SECOND)
+    assert changes(found + running_rule.advance(1500 * SECOND)) == expected
 
 
 def test_outages_may_overlap_and_the_oldest_are_merged() -> None:
@@ -129,41 +129,46 @@ def test_outages_may_overlap_and_the_oldest_are_merged() -> None:
     ],
 )
 def test_the_grace_after_a_restart_delays_only_silence_and_ends_with_a_reading(rule, is_back, expected) -> None:
-    fold = RunningRule(parse_rule(rule), 0)
-    found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
-    fold.pause(120 * SECOND, 720 * SECOND, 400 * SECOND)
+    running_rule = RunningRule(parse_rule(rule), 0)
+    found = running_rule.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
+    running_rule.pause(120 * SECOND, 720 * SECOND, 400 * SECOND)
     if is_back:
-        found += fold.take(arrival_of(1, 730, {"x": 1}), {"x": 1}, 730 * SECOND)
-    assert changes(found + fold.advance(2000 * SECOND)) == expected
+        found += running_rule.take(arrival_of(1, 730, {"x": 1}), {"x": 1}, 730 * SECOND)
+    assert changes(found + running_rule.advance(2000 * SECOND)) == expected
 
 
 @pytest.mark.parametrize("late", [0, 200])
 @pytest.mark.parametrize(("back_s", "silent_s"), [(None, 1400), (1200, 1500), (730, 1030)])
 def test_a_rule_with_event_time_has_the_same_grace(late, back_s, silent_s) -> None:
     """The last reading before the outage is at 100 s. With `late`, it is still buffered when the outage begins."""
-    fold, start_s = RunningRule(parse_rule("silent 300 per all at t" + f" late {late}" * bool(late)), 0), 1_800_000_000
+    running_rule, start_s = (
+        RunningRule(parse_rule("silent 300 per all at t" + f" late {late}" * bool(late)), 0),
+        1_800_000_000,
+    )
 
     def run_until(time_s):
-        return [one.what for one in fold.advance((start_s + time_s) * SECOND)]
+        return [one.what for one in running_rule.advance((start_s + time_s) * SECOND)]
 
     def take(time_s):
         attributes = {"t": start_s + time_s}
         assert not run_until(time_s)
-        assert not fold.take(arrival_of(time_s, start_s + time_s, attributes), attributes, attributes["t"] * SECOND)
+        assert not running_rule.take(
+            arrival_of(time_s, start_s + time_s, attributes), attributes, attributes["t"] * SECOND
+        )
 
     take(1)
     take(100)
-    fold.pause((start_s + 120) * SECOND, (start_s + 720) * SECOND, 400 * SECOND)
+    running_rule.pause((start_s + 120) * SECOND, (start_s + 720) * SECOND, 400 * SECOND)
     if back_s is not None:
         take(back_s)
     assert (run_until(silent_s + late - 1), run_until(silent_s + late)) == ([], ["silent"])
 
 
 def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
-    fold, day_us = RunningRule(parse_rule("silent 10d per all"), 0), 86_400 * SECOND
-    fold.take(arrival_of(0, 0, {}), {}, 0)
-    assert [one.what for day in range(20) for one in fold.advance(day * day_us)] == ["silent"]
-    assert [one.what for one in fold.take(arrival_of(1, 20 * day_us, {}), {}, 20 * day_us)] == ["back"]
+    running_rule, day_us = RunningRule(parse_rule("silent 10d per all"), 0), 86_400 * SECOND
+    running_rule.take(arrival_of(0, 0, {}), {}, 0)
+    assert [one.what for day in range(20) for one in running_rule.advance(day * day_us)] == ["silent"]
+    assert [one.what for one in running_rule.take(arrival_of(1, 20 * day_us, {}), {}, 20 * day_us)] == ["back"]
 
 
 EXTREMES = (2**64 - 1, -(2**63), 2**63, 1.7e308, -1.7e308, 0, -0.0, True, None, "", "ñ")
@@ -180,12 +185,12 @@ EXTREMES = (2**64 - 1, -(2**63), 2**63, 1.7e308, -1.7e308, 0, -0.0, True, None, 
     ],
 )
 def test_whatever_a_reading_may_hold_can_be_saved(rule) -> None:
-    fold = RunningRule(parse_rule(rule), 0)
+    running_rule = RunningRule(parse_rule(rule), 0)
     for number, (x, k) in enumerate(itertools.product(EXTREMES, repeat=2)):
-        fold.take(arrival_of(number, 1, {"x": x, "k": k}), {"x": x, "k": k}, SECOND)
-        twin = RunningRule(fold.query, 0)
-        twin.restore(fold.encoded())
-        assert twin.size == fold.size
+        running_rule.take(arrival_of(number, 1, {"x": x, "k": k}), {"x": x, "k": k}, SECOND)
+        twin = RunningRule(running_rule.query, 0)
+        twin.restore(running_rule.encoded())
+        assert twin.size == running_rule.size
 
 
 def test_rows_without_a_subscription_are_removed_when_the_file_is_opened(tmp_path) -> None:
@@ -196,4 +201,4 @@ def test_rows_without_a_subscription_are_removed_when_the_file_is_opened(tmp_pat
         store.write([SaveRule(session, number, [], rows) for session, number in ((1, 0), (1, 1), (2, 0))])
     with closing(SessionStore(*paths)) as store:
         found = store.read()
-    assert ([one.folds for one in found.sessions], found.listening_us) == ([{0: rows}], 7)
+    assert ([one.rule_states for one in found.sessions], found.listening_us) == ([{0: rows}], 7)

@@ -206,14 +206,14 @@ def test_ordered_readings_tell_the_same_however_they_come(seed: int) -> None:
     events = [(time, {"x": rng.randrange(10), "key": rng.randrange(3)}) for time in times(rng, 60, 3)]
 
     def told(order: Iterable[int]) -> list[tuple[str, int, int]]:
-        fold = RunningRule(parse_rule("when x > 5 until x < 3 lasting 4s per key ordered"), 0)
+        running_rule = RunningRule(parse_rule("when x > 5 until x < 3 lasting 4s per key ordered"), 0)
         found = []
         for place in order:
             time, attributes = events[place]
             arrival = RuleInput("p", 1, place, time * SECOND, msgspec.msgpack.encode(attributes))
-            found += fold.take(arrival, attributes, 10_000 * SECOND)
-            found += fold.advance((time - 6) * SECOND)
-        found += fold.advance(10_000 * SECOND)
+            found += running_rule.take(arrival, attributes, 10_000 * SECOND)
+            found += running_rule.advance((time - 6) * SECOND)
+        found += running_rule.advance(10_000 * SECOND)
         assert not any(one.late for one in found)
         return [(one.what, one.at_us, one.arrival.sequence) for one in found if one.arrival is not None]
 

@@ -77,17 +77,17 @@ def test_a_summarised_window_is_exact_for_a_length_at_most_one_hundredth_longer(
     values = [rng.randrange(5) - (place if seed else -place) for place in range(900)]
     names = ("count", "sum", "first", "min", "max")
     query = parse_rule(f"show {', '.join(f'{name}(x) as {name}' for name in names)} within 400s")
-    fold = RunningRule(query, 0, RuleLimits(parts=150))
+    running_rule = RunningRule(query, 0, RuleLimits(parts=150))
     for end, (now, x) in enumerate(zip(moments, values, strict=True), 1):
-        (report,) = fold.take(arrival_of(end, now, {"x": x}), {"x": x}, now * SECOND)
+        (report,) = running_rule.take(arrival_of(end, now, {"x": x}), {"x": x}, now * SECOND)
         earliest, latest = (sum(one <= now - length for one in moments) for length in (404, 400))
         for name in names:
             possible = {FUNCTIONS[name](values[begin:end]) for begin in range(earliest, latest + 1)}
             assert report.values[name] in possible, (name, end)
         assert end > 150 or report.values["count"] == end
         if end % 100 == 0:
-            fold.restore(fold.encoded())
-    (row,) = fold.rows.values()
+            running_rule.restore(running_rule.encoded())
+    (row,) = running_rule.rows.values()
     assert all(len(window.older) + len(window.newer) <= BUCKETS + 3 for window in row.memory)
 
 
@@ -122,20 +122,20 @@ def test_a_subscriber_can_follow_the_ranking_by_latest_value(seed) -> None:
     """Applying each "reading" and "left" result to a set gives the top k after every reading."""
     rng = random.Random(seed)
     k, within = rng.choice((1, 2, 4)), rng.choice((5, 40))
-    fold = RunningRule(parse_rule(f"top {k} by x desc within {within}s latest name"), 0)
+    running_rule = RunningRule(parse_rule(f"top {k} by x desc within {within}s latest name"), 0)
     newest, followed, names = {}, {}, []
     for place, now in enumerate(times(rng, 80, 3)):
         reading = {"name": rng.randrange(7), "x": rng.randrange(10)}
         names.append(reading["name"])
         newest[reading["name"]] = reading["x"], place, now
-        for result in fold.take(arrival_of(place, now, reading), reading, now * SECOND):
+        for result in running_rule.take(arrival_of(place, now, reading), reading, now * SECOND):
             if result.what == "left":
                 del followed[names[result.arrival.sequence]]
             else:
                 followed[names[result.arrival.sequence]] = result.arrival.sequence
         leaders = [one[1] for one in sorted(newest.values(), reverse=True) if one[2] > now - within][:k]
         assert sorted(followed.values()) == sorted(leaders)
-        assert [one.arrival.sequence for one in fold.current()] == leaders
+        assert [one.arrival.sequence for one in running_rule.current()] == leaders
 
 
 @pytest.mark.parametrize("zone", ["Europe/Madrid", "America/Havana", "Asia/Kolkata", "Pacific/Apia", "UTC"])

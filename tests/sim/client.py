@@ -176,7 +176,7 @@ class Client:
             self._levels = (*self._levels, frames.ACKNOWLEDGE_STORED)
         self.acknowledged = 0
         self.desired: dict[int, tuple[str, str]] = {}  # number -> filter, policy
-        self.wants_valid: set[int] = set()  # subscription numbers
+        self.wants_retained: set[int] = set()  # subscription numbers
         self._withdrawals: dict[int, tuple[int, list[Publication]]] = {}  # request -> stamp, publications
         self.unanswered_for_any_instance: dict[int, tuple[int, int]] = {}  # Unpublish request -> sequence, stamp
         self.withdrawn_keys: list[tuple[str, int, int]] = []  # key, stamps of request and answer
@@ -315,7 +315,7 @@ class Client:
         number = self._next_number
         self._next_number += 1
         if valid and not broken:
-            self.wants_valid.add(number)
+            self.wants_retained.add(number)
         self._subscribe(number, text, policy, broken=broken, new=True)
 
     def update(self, number: int, text: str, *, broken: bool) -> None:
@@ -337,9 +337,9 @@ class Client:
             state = self._state(number, text, stamp)
             self.session.policies[number] = policy
             self._requests[request] = ("done", number, state)
-            if new and number in self.wants_valid:
+            if new and number in self.wants_retained:
                 self.session.served[number] = Served(state, self.clock())
-        initial = frames.INITIAL_VALID if new and number in self.wants_valid else frames.INITIAL_NONE
+        initial = frames.INITIAL_VALID if new and number in self.wants_retained else frames.INITIAL_NONE
         self._send(frames.Subscribe(request, number, text, policy, initial))
 
     def _state(self, number: int, text: str | None, stamp: int) -> State:
@@ -401,7 +401,7 @@ class Client:
             case frames.Notify():
                 self._notify(frame)
             case frames.NotifyValid():
-                self._notify_valid(frame)
+                self._notify_retained(frame)
             case frames.Acknowledged():
                 self._acknowledge(frame)
             case frames.Done(request):
@@ -559,7 +559,7 @@ class Client:
             session.received[publication.number] = Received(stamp, publication, own)
         self._count_arrived(count)
 
-    def _notify_valid(self, frame: frames.NotifyValid) -> None:
+    def _notify_retained(self, frame: frames.NotifyValid) -> None:
         session = self.session
         assert session is not None, "open without a session"
         served = session.served.get(frame.number)

@@ -128,8 +128,8 @@ class ConditionWorld(World):
     def _durable(self):
         return [one.durable for parts in self._parts() for one in parts.table.sessions.values() if one.durable]
 
-    def _valid(self):
-        entries = (one for parts in self._parts() for one in parts.validity.store.entries(None, 0))
+    def _entries(self):
+        entries = (one for parts in self._parts() for one in parts.retained.store.entries(None, 0))
         return [(key[0], key[2]) for key, _ in entries if key[0].startswith(PUBLISHER_PREFIX)]
 
     def _operator(self, **arguments):
@@ -150,7 +150,7 @@ class ConditionWorld(World):
             require(one["state"] == "running", f"{one['name']} is {one['state']}")
             self._operator(action="remove", name=one["name"])
         self._wait("the conditions are removed", lambda: True)
-        require(not self._valid(), f"results of removed conditions are valid: {self._valid()}")
+        require(not self._entries(), f"results of removed conditions are valid: {self._entries()}")
         require(not self._durable(), f"sessions are left: {[one.client_id for one in self._durable()]}")
         super()._check_rest()
 
@@ -183,6 +183,6 @@ class ConditionWorld(World):
             before = newest[one.per].what if one.per in newest else "left"
             require(one.what != before, f"high tells {one.what} twice for {one.per}")
             newest[one.per] = one
-        valid = {sequence for publisher, sequence in self._valid() if publisher == f"{PUBLISHER_PREFIX}high"}
+        valid = {sequence for publisher, sequence in self._entries() if publisher == f"{PUBLISHER_PREFIX}high"}
         due = {one.number for one in newest.values()}
         require(valid == due, f"of high {sorted(valid)} are valid, the newest are {sorted(due)}")

@@ -67,7 +67,7 @@ def context_left_at_the_former_home(replace: Replace) -> None:
 
 @mutant("a change of context brings nothing that is valid", seeds=40, scenario="context")
 def nothing_valid_for_a_new_context(replace: Replace) -> None:
-    replace(ContextSwitching, "_give_valid", lambda *_: None)
+    replace(ContextSwitching, "_give_retained", lambda *_: None)
 
 
 @mutant("a new connection brings again what was valid in the context", seeds=40, scenario="context")

@@ -15,7 +15,7 @@ that is explored:
     deliveries to the coordinator    It accepts replies in any order, so a late reply is indistinguishable from a
                                      late message from the coordinator. It can crash between any two instructions,
                                      which also covers the loss of a message to it.
-    RoundEnded, except for matchers     The other roles batch messages until RoundEnded. The messages can equally wait on
+    RoundEnded, except for matchers     The other roles batch messages until RoundEnded. They can equally wait on
                                      their lanes, and any other message on the same lane flushes them first.
                                      Not covered: two publications in one batch.
     bytes from clients               A client's socket is treated as part of its connection point.

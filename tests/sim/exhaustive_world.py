@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -169,9 +168,10 @@ class Graph:
 
     def _role(self, peer: Peer, join: Any, _: None, config: Config) -> Handle:
         key = peer, join.incarnation
-        make: Callable[[], SliceMember] = lambda: SliceMember(
-            peer, join, make_machine(peer, join.incarnation, config), config
-        )
+
+        def make() -> SliceMember:
+            return SliceMember(peer, join, make_machine(peer, join.incarnation, config), config)
+
         return Handle(self.pool, self.pool.root(key, make))
 
     def _coordinator(self, config: Config, *disk: Any, **_) -> Handle:

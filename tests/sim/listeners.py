@@ -235,7 +235,11 @@ class Listeners:
                 self.connect(one)  # connect early, so that its rules see most of the run
         for peer in world.assembly.connection_points() if self._bursts else ():
             sessions = world.connection_point(peer.slot).parts.table.sessions.values()
-            is_awaited = any(folded.awaits_state for session in sessions for folded in session.folds.values())
+            is_awaited = any(
+                subscription.awaits_state
+                for session in sessions
+                for subscription in session.rule_subscriptions.values()
+            )
             clients = [client for client in world.clients if client.state == "open" and not client.unacknowledged]
             if is_awaited and clients and self._bursts and self.rng.random() < 0.5:
                 self._bursts -= 1
@@ -286,8 +290,18 @@ class Listeners:
     def _awaits_silence(self) -> bool:
         assembly = self.world.assembly
         tables = (assembly.roles[peer].machine.parts.table for peer in assembly.connection_points())
-        folds = (one.fold for table in tables for session in table.sessions.values() for one in session.folds.values())
-        rows = (row for fold in folds if fold is not None and fold.query.rule == "silent" for row in fold.rows.values())
+        rule_subscriptions = (
+            one.running_rule
+            for table in tables
+            for session in table.sessions.values()
+            for one in session.rule_subscriptions.values()
+        )
+        rows = (
+            row
+            for running_rule in rule_subscriptions
+            if running_rule is not None and running_rule.query.rule == "silent"
+            for row in running_rule.rows.values()
+        )
         return not all(row.is_silent for row in rows)
 
     def check_rest(self) -> None:
@@ -317,13 +331,13 @@ class Listeners:
     def _check_present(self, one: Listener) -> None:
         assert one.line is not None, "it was settled"
         machine = self.world.connection_point(one.line.connection_point)
-        folds = machine.parts.table.by_client_id[one.client_id].folds
+        rule_subscriptions = machine.parts.table.by_client_id[one.client_id].rule_subscriptions
         for number, rule in enumerate(one.rules):
-            fold = folds[number].fold
-            assert fold is not None, "no limit was reached"
+            running_rule = rule_subscriptions[number].running_rule
+            assert running_rule is not None, "no limit was reached"
             told = one.numbers.get(number, 0)
-            require(told == fold.emitted, f"{one.name} was told {told} of {fold.emitted} by {rule}")
-            log = self.logs.of(fold)
+            require(told == running_rule.emitted, f"{one.name} was told {told} of {running_rule.emitted} by {rule}")
+            log = self.logs.of(running_rule)
             log.is_complete = True
             due = [(told.what, told.arrival.sequence if told.arrival else 0) for told in log.told]
             require(one.got.get(number, []) == due, f"{one.name} got {one.got.get(number)}, {rule} told {due}")

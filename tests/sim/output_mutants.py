@@ -92,13 +92,13 @@ def decided_anew(replace: Replace) -> None:
 
 @mutant("a record tells nothing of what was released before it without one", seeds=0, scenario="output")
 def between_records(replace: Replace) -> None:
-    original = WrittenMarks.take
+    original = WrittenMarks.add
 
     def take(self: WrittenMarks, matched: Any) -> None:
         runs = [msgspec.structs.replace(run, since=0) for run in matched.runs]
         original(self, msgspec.structs.replace(matched, runs=runs))
 
-    replace(WrittenMarks, "take", take)
+    replace(WrittenMarks, "add", take)
 
 
 @mutant("a matcher that finds nothing shows nothing, where everything is written", seeds=5, scenario="output_all")

@@ -234,7 +234,7 @@ SCENARIOS |= {
 
 processes       nobody dies; there are SDK programs with durable sessions
 ..._crash       processes die with all their slices, and so does the coordinator
-..._durable     the same with durable sessions; ..._folds: with rules and retained publications
+..._durable     the same with durable sessions; ..._rule_runner: with rules and retained publications
 ..._fixed       all slices stay in one process while the layers are scaled
 """
 

@@ -93,7 +93,7 @@ def check_rest(world: World) -> None:
     found = writes(world.publications, world.clients)
     held: dict[str, set[int]] = {}
     for peer in world.assembly.connection_points():
-        store = world.connection_point(peer.slot).parts.validity.store
+        store = world.connection_point(peer.slot).parts.retained.store
         for place, kept in store.entries(None, world.now_ms):
             require(kept.decided, f"{place} is undecided at {peer}")
             if kept.key:

@@ -210,9 +210,9 @@ class RuleLogs:
         self.died_us: dict[int, int] = {}
         self._saved: list[Log] = []
 
-    def of(self, fold: RunningRule) -> Log:
+    def of(self, running_rule: RunningRule) -> Log:
         """Return a fold's log."""
-        return self.all.setdefault(fold, Log())
+        return self.all.setdefault(running_rule, Log())
 
     @contextmanager
     def noted(self) -> Iterator[None]:
@@ -220,51 +220,58 @@ class RuleLogs:
         take, numbered, head, resume = RunningRule.take, RunningRule._numbered, RunningRule.head, RunningRule.resume
         restore, tick = RuleResumption.restore, RuleRunner.tick
 
-        def noted_take(fold, arrival, attributes, now_us):
-            log = self.of(fold)
+        def noted_take(running_rule, arrival, attributes, now_us):
+            log = self.of(running_rule)
             log.taken.append((arrival, attributes))
-            log.late = log.late or arrival.time_us < fold.clock_us
-            return take(fold, arrival, attributes, now_us)
+            log.late = log.late or arrival.time_us < running_rule.clock_us
+            return take(running_rule, arrival, attributes, now_us)
 
-        def noted_numbered(fold, told):
-            self.of(fold).told += told
-            return numbered(fold, told)
+        def noted_numbered(running_rule, told):
+            self.of(running_rule).told += told
+            return numbered(running_rule, told)
 
-        def noted_head(fold):
-            state = head(fold)
+        def noted_head(running_rule):
+            state = head(running_rule)
             state.query += f"#{len(self._saved)}"
-            self._saved.append(self.of(fold).copy())
+            self._saved.append(self.of(running_rule).copy())
             return state
 
-        def noted_resume(fold, state, *more):
+        def noted_resume(running_rule, state, *more):
             if "#" not in state.query:  # an edit of a condition, which starts a new log
-                resume(fold, state, *more)
+                resume(running_rule, state, *more)
                 return
             state.query, _, place = state.query.rpartition("#")
-            resume(fold, state, *more)
-            self.all[fold] = self._saved[int(place)].copy()
+            resume(running_rule, state, *more)
+            self.all[running_rule] = self._saved[int(place)].copy()
 
         def noted_restore(resumption, recovered):
             restore(resumption, recovered)
-            folds = resumption._folds
-            for session in folds._table.sessions.values():
-                for folded in session.folds.values():
-                    log = self.of(folded.fold)
-                    log.pauses.append((self.died_us[folds._membership.slot], folds._clock.time_us, len(log.told)))
+            rule_runner = resumption._rule_runner
+            for session in rule_runner._table.sessions.values():
+                for subscription in session.rule_subscriptions.values():
+                    log = self.of(subscription.running_rule)
+                    log.pauses.append(
+                        (self.died_us[rule_runner._membership.slot], rule_runner._clock.time_us, len(log.told))
+                    )
 
-        def checked_tick(folds):
-            before = folds._counters["told"]
-            tick(folds)
+        def checked_tick(rule_runner):
+            before = rule_runner._counters["told"]
+            tick(rule_runner)
             require(
-                not folds._membership.recovering or folds._counters["told"] == before,
+                not rule_runner._membership.recovering or rule_runner._counters["told"] == before,
                 "told by the clock during a recovery",
             )
-            for session in folds._table.sessions.values():
-                for folded in session.folds.values():
-                    fold = folded.fold
-                    if fold is not None:
-                        require(fold._scheduled.keys() <= fold.rows.keys(), "a timer of a row that is gone")
-                        require(all(fold.due_us <= row.due_us for row in fold.rows.values()), "a row without its timer")
+            for session in rule_runner._table.sessions.values():
+                for subscription in session.rule_subscriptions.values():
+                    running_rule = subscription.running_rule
+                    if running_rule is not None:
+                        require(
+                            running_rule._scheduled.keys() <= running_rule.rows.keys(), "a timer of a row that is gone"
+                        )
+                        require(
+                            all(running_rule.due_us <= row.due_us for row in running_rule.rows.values()),
+                            "a row without its timer",
+                        )
 
         with (
             patch.multiple(
@@ -278,8 +285,8 @@ class RuleLogs:
 
     def check(self, *, valid: bool) -> None:
         """Check every log. `valid` means that COUNTING also gets valid publications, unordered with live ones."""
-        for fold, log in self.all.items():
-            rule = next(rule for rule in RULES if rule.endswith(fold.query.text))
+        for running_rule, log in self.all.items():
+            rule = next(rule for rule in RULES if rule.endswith(running_rule.query.text))
             names = [((one.publisher, one.instance), one.sequence) for one, _ in log.taken]
             last: dict[tuple[str, int], int] = {}
             for key, sequence in sorted(names) if valid and rule == COUNTING else names:

@@ -30,7 +30,7 @@ def folded_before_doubles_are_out(replace: Replace) -> None:
     original = NotificationIntake._deduplicate
 
     def without(self: NotificationIntake, session: Any, *more: Any) -> Any:
-        return original(self, session, *more[:-1], set() if session.folds else more[-1])
+        return original(self, session, *more[:-1], set() if session.rule_subscriptions else more[-1])
 
     replace(NotificationIntake, "_deduplicate", without)
 
@@ -145,12 +145,12 @@ def delivered_before_the_rows(replace: Replace) -> None:
 
 @mutant("the new home folds while the former one still does", seeds=40, scenario="folds_moves")
 def both_homes_fold(replace: Replace) -> None:
-    original = RuleRunner._fold
+    original = RuleRunner._apply
 
-    def fold(self, folded, arrival, attributes):
-        return (RuleRunner.feed if folded.awaits_state else original)(self, folded, arrival, attributes)
+    def apply(self, subscription, arrival, attributes):
+        return (RuleRunner.feed if subscription.awaits_state else original)(self, subscription, arrival, attributes)
 
-    replace(RuleRunner, "_fold", fold)
+    replace(RuleRunner, "_apply", apply)
 
 
 def _moved_with(replace: Replace, **other: Any) -> None:

@@ -16,7 +16,7 @@ from tests.sim.mutants import Replace, mutant
 def no_guard(replace: Replace) -> None:
     replace(Guard, "admits", lambda *_: True)
     replace(Guard, "admitted", lambda _, chunk: chunk)
-    replace(Guard, "admitted_valid", lambda _, publications: publications)
+    replace(Guard, "admitted_retained", lambda _, publications: publications)
 
 
 @mutant("the guard looks at what comes, and not at what waits already", seeds=0, scenario="users")
@@ -73,9 +73,9 @@ def in_force_too_early(replace: Replace) -> None:
     def install(self: ReceivePermissions, changed: set[str]) -> None:
         original(self, changed)
         waiting, self._waiting = self._waiting, type(self._waiting)()
-        underway, self._in_flight = self._in_flight, {}
+        pending, self._in_flight = self._in_flight, {}
         self._report_if_applied()
-        self._waiting, self._in_flight = waiting, underway
+        self._waiting, self._in_flight = waiting, pending
 
     replace(ReceivePermissions, "install", install)
 

@@ -804,7 +804,7 @@ class World:
         for peer in self.assembly.connection_points():
             for session in self.connection_point(peer.slot).parts.table.sessions.values():
                 outbox = session.outbox
-                if session.folds:
+                if session.rule_subscriptions:
                     continue  # rules may emit any number of results at once
                 require(
                     outbox.queued <= outbox.message_limit + unacknowledged,
@@ -941,12 +941,12 @@ class World:
                 f"{machine.parts.publication_intake.credit.publishers} publishers are left at {peer}",
             )
             saved = self.assembly.session_disks[peer].read().sessions
-            require(not any(one.folds for one in saved), f"rows are left on the disk of {peer}")
-            machine.parts.validity.store.check()
-            followed = machine.parts.validity.store.followed
+            require(not any(one.rule_states for one in saved), f"rows are left on the disk of {peer}")
+            machine.parts.retained.store.check()
+            followed = machine.parts.retained.store.followed
             require(not followed, f"{peer} remembers what was followed by later ones: {followed}")
             asked = machine.gauges()["valid_questions"]
-            require(not asked and not machine.parts.validity.searches._asking, f"{asked} questions are left at {peer}")
+            require(not asked and not machine.parts.retained.searches._asking, f"{asked} questions are left at {peer}")
         kept.check_gone(self)
         sessions = self.assembly.coordinator.status()["sessions"]
         require(sessions == 0, f"{sessions} sessions are left at the coordinator")

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.spark.query import QUICK
 from tests.support.brokers.listeners import free_ports
 from tests.support.outside import find_program, needs_programs
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 ROOT = Path(__file__).parents[2]
 LOOPBACK = "127.0.0.1"
@@ -102,7 +102,7 @@ class Installation:
                 command, env=self.environment, cwd=self.folder, stdout=file, stderr=file, start_new_session=True
             )
         try:
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + WAIT_LIMIT_S
             while not _is_listening(port):
                 assert server.poll() is None, log.read_text()
                 assert time.monotonic() < deadline, log.read_text()

@@ -37,11 +37,11 @@ def test_means_by_local_day_equal_sparks(spark, tmp_path, days):
 
     rule = "show mean(no2), count() every 1d timezone 'Europe/Madrid' per station at time"
     now_us = 1_600_000_000 * SECOND
-    fold, reports = RunningRule(parse_rule(rule), now_us), []
+    running_rule, reports = RunningRule(parse_rule(rule), now_us), []
     for number, (time, station, no2) in enumerate(readings):
         reading = {"time": time, "station": station, "no2": no2}
-        reports += fold.take(arrival_of(number, now_us / SECOND, reading), reading, now_us)
-    reports += fold.advance(now_us + 2 * DAY_S * SECOND)
+        reports += running_rule.take(arrival_of(number, now_us / SECOND, reading), reading, now_us)
+    reports += running_rule.advance(now_us + 2 * DAY_S * SECOND)
     ours = [
         (*key_values(one.key), one.since_us // SECOND, one.values["count"], one.values["no2_mean"]) for one in reports
     ]

@@ -12,7 +12,7 @@ from bench.common.servers import serving
 from tests.support.brokers.listeners import free_ports
 from tests.support.maven import jars
 from tests.support.outside import needs_programs
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 ARTIFACTS = "org.apache.kafka:kafka_2.13:4.1.0", "org.slf4j:slf4j-simple:1.7.36"
 USER, PASSWORD = "sink", "only-for-this-test"
@@ -51,7 +51,7 @@ class KafkaNode:
         self._file.write_text(_SETTINGS.format(folder=folder, user=USER, password=PASSWORD, **ports))
         self._running = contextlib.ExitStack()
         formatting = ["kafka.tools.StorageTool", "format", "-t", "a2l0dGl3YWtlLXRlc3RzIQ", "-c", self._file]
-        subprocess.run([*self._java, *formatting], check=True, timeout=PATIENCE_S)
+        subprocess.run([*self._java, *formatting], check=True, timeout=WAIT_LIMIT_S)
 
     def start(self):
         self._running.enter_context(serving([*self._java, "kafka.Kafka", self._file], ("127.0.0.1", self._port)))
@@ -61,7 +61,7 @@ class KafkaNode:
 
     def create_topic(self, topic, settings):
         admin = AdminClient(self.client_options)
-        admin.create_topics([NewTopic(topic, PARTITIONS, 1, config=settings)])[topic].result(PATIENCE_S)
+        admin.create_topics([NewTopic(topic, PARTITIONS, 1, config=settings)])[topic].result(WAIT_LIMIT_S)
 
     def change_topic(self, topic, name, value):
         admin, entry = (
@@ -69,4 +69,4 @@ class KafkaNode:
             ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET),
         )
         resource = ConfigResource("topic", topic, incremental_configs=[entry])
-        admin.incremental_alter_configs([resource])[resource].result(PATIENCE_S)
+        admin.incremental_alter_configs([resource])[resource].result(WAIT_LIMIT_S)

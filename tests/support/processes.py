@@ -19,7 +19,7 @@ import pytest
 from actors.process.process_table import listeners, with_descendants
 from bench.common.process import started_at
 from cluster.config import Timing
-from tests.support.waiting import PATIENCE_S, deadline, wait_for
+from tests.support.waiting import WAIT_LIMIT_S, deadline, wait_for
 
 COMMAND = [str(Path(sys.executable).with_name("kittiwake"))]
 BENCHMARK_S = 300.0
@@ -31,7 +31,7 @@ TAIL = 5000
 
 
 async def eventually(condition: Callable[[], object]) -> None:
-    """Poll asynchronously until the condition holds; fail after PATIENCE_S."""
+    """Poll asynchronously until the condition holds; fail after WAIT_LIMIT_S."""
     async with deadline():
         while not condition():
             await asyncio.sleep(0.02)
@@ -178,7 +178,7 @@ class Up:
             [*COMMAND, "status", "--config", str(self.config_path), "--json"],
             capture_output=True,
             text=True,
-            timeout=PATIENCE_S,
+            timeout=WAIT_LIMIT_S,
             check=False,
         )
         return done.returncode, json.loads(done.stdout) if done.stdout else {}

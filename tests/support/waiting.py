@@ -11,7 +11,7 @@ import pytest
 
 from cluster.coordinator.machine import Coordinator
 
-PATIENCE_S = 120
+WAIT_LIMIT_S = 120
 """The one deadline for a step in real time. It is far longer than any step needs, and is not a performance target."""
 
 
@@ -34,7 +34,7 @@ def print_state():
 
 @contextlib.asynccontextmanager
 async def deadline(steps=1):
-    """Raise TimeoutError if the block needs longer than PATIENCE_S for each of its steps."""
+    """Raise TimeoutError if the block needs longer than WAIT_LIMIT_S for each of its steps."""
     loop = asyncio.get_running_loop()
     async with asyncio.timeout(None) as timeout:
 
@@ -42,7 +42,7 @@ async def deadline(steps=1):
             print_state()  # before the cancellation closes the block's clusters
             timeout.reschedule(loop.time())
 
-        timer = loop.call_later(steps * PATIENCE_S, expire)
+        timer = loop.call_later(steps * WAIT_LIMIT_S, expire)
         try:
             yield
         finally:
@@ -62,9 +62,9 @@ async def take(stream, count):
 
 def wait_for(condition, what):
     """Block until the condition holds, or fail with `what`: a text, or a function that returns one."""
-    end_s = time.monotonic() + PATIENCE_S
+    end_s = time.monotonic() + WAIT_LIMIT_S
     while not condition():
         if time.monotonic() > end_s:
             print_state()
-            pytest.fail(f"after {PATIENCE_S:g} s: {what if isinstance(what, str) else what()}")
+            pytest.fail(f"after {WAIT_LIMIT_S:g} s: {what if isinstance(what, str) else what()}")
         time.sleep(0.02)

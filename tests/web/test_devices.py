@@ -34,7 +34,7 @@ from tests.web.support import STORED, message, store
 def quick(monkeypatch):
     for module, name, value in ((screen, "KEPT_S", 0), (directory, "FRESH_S", 0), (gateways, "POLL_S", 0.02)):
         monkeypatch.setattr(module, name, value)
-    monkeypatch.setattr(directory, "PATIENCE_S", 60)  # each request waits for its update
+    monkeypatch.setattr(directory, "WAIT_LIMIT_S", 60)  # each request waits for its update
 
 
 def names(answer):

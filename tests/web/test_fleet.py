@@ -171,5 +171,5 @@ async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp
 def test_the_interval_follows_a_station_that_now_reports_more_often():
     series = StationSeries("a", Measurement(0, 1, None, None))
     for time_s in [*range(300, 86_401, 300), *range(86_402, 86_420, 2)]:
-        series.take(Measurement(time_s, 1, None, None), ("a", 1), time_s)
+        series.add(Measurement(time_s, 1, None, None), ("a", 1), time_s)
     assert series.row({8: 6, 24: 18}).interval_s == 2

@@ -29,7 +29,7 @@ from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker
 from tests.support.sinks import FAST_RETRY_S, Receiver
 from tests.support.waiting import deadline, until
-from tests.support.web.browser import CHROMIUM, FLAGS, PATIENCE_MS, accessibility_findings, served
+from tests.support.web.browser import CHROMIUM, FLAGS, WAIT_LIMIT_MS, accessibility_findings, served
 from tests.support.web.push import PushService, address_at, push_settings, register
 from tests.web.fleet_site import WARM, Fleet, fleet_of, set_users, truck
 from tests.web.support import log_in
@@ -318,7 +318,7 @@ async def test_a_browser_shows_an_alarm_while_the_map_is_closed(tmp_path):
             geolocation={"latitude": 48.00123, "longitude": 11.97123},
         )
         async with context:
-            context.set_default_timeout(PATIENCE_MS)
+            context.set_default_timeout(WAIT_LIMIT_MS)
             await context.add_init_script(SUBSCRIBE % json.dumps(address_at(service, "a")))
             tools, registrations = await context.new_cdp_session(context.pages[0]), []
             tools.on("ServiceWorker.workerRegistrationUpdated", lambda one: registrations.extend(one["registrations"]))

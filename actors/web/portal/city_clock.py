@@ -27,7 +27,7 @@ class CityClock:
         self._series = series
         self._dissenters: set[str] = set()
 
-    def take(self, series: StationSeries, accepted_s: float, *, started_again: bool) -> None:
+    def add(self, series: StationSeries, accepted_s: float, *, started_again: bool) -> None:
         """Update the clock with a station's newest reading, which the cluster accepted at `accepted_s`."""
         time_s = series.newest.time_s
         clock_s = time_s if self.time_s is None else self.time_s

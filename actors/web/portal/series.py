@@ -116,7 +116,7 @@ class StationSeries:
         self._times_s = [first.time_s]
         _add(self._hours, first)
 
-    def take(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
+    def add(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
         """Add a live reading, which the cluster accepted at `accepted_s`."""
         behind_s = self.newest.time_s - reading.time_s
         came_later = accepted_s >= self._accepted_s

@@ -44,15 +44,15 @@ class Stations:
         """The stations within all limits, and those beyond one, each with the least recently updated first."""
         self._touched: dict[str, None] = {}
 
-    def take(self, name: str, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
+    def add(self, name: str, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
         """Add a live reading to a station's series, and advance the time that the map shows."""
         series = self._touch(name, reading)
         if series is not None:
             self.series.move_to_end(name)
             before_s = series.newest.time_s
-            series.take(reading, publisher, accepted_s)
+            series.add(reading, publisher, accepted_s)
             if series.newest is reading:
-                self._clock.take(series, accepted_s, started_again=reading.time_s < before_s)
+                self._clock.add(series, accepted_s, started_again=reading.time_s < before_s)
             self._rank(series).move_to_end(name)
             self._evict()
 

@@ -180,7 +180,7 @@ class Delivery:
     def inbox_of(self, number: int) -> Inbox | None:
         return self._inboxes.get(number)
 
-    def awaits_valid(self, number: int) -> bool:
+    def awaits_retained(self, number: int) -> bool:
         """Return whether more retained or stored publications are expected for a subscription."""
         if number in self._pasts:
             return not self._pasts[number].is_caught_up
@@ -534,7 +534,7 @@ class Delivery:
             self.report_at = self.taken
         return touched
 
-    def notify_valid(self, frame: NotifyValid, *, counted: bool) -> set[Inbox]:
+    def notify_retained(self, frame: NotifyValid, *, counted: bool) -> set[Inbox]:
         """Dispatch the retained publications that the subscription has not received yet. Otherwise like `notify`.
 
         Args:
@@ -567,7 +567,7 @@ class Delivery:
         return touched
 
     def notify_past(self, frame: NotifyPast, *, counted: bool) -> set[Inbox]:
-        """Dispatch the new notifications of a subscription with `since`. Otherwise like `notify_valid`."""
+        """Dispatch the new notifications of a subscription with `since`. Otherwise like `notify_retained`."""
         of_run, sequences, lengths, matches = columns_of(frame.rows)
         numbers, payload = frame.rows.numbers, frame.rows.payload
         own = self._inboxes.get(frame.number)

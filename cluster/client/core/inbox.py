@@ -29,7 +29,7 @@ class Inbox:
         head: The first queued notification at the last inspection.
         idle: The number of inspections for which `head` has not changed.
         was_read: Whether an inspection has ever seen the stream make progress.
-        overflows: Whether the stream was idle for `patience` inspections, and now drops regardless of its policy.
+        overflows: Whether the stream was idle for `idle_limit` inspections, and now drops regardless of its policy.
         failure: Why the broker ended one of the stream's subscriptions, or None.
     """
 
@@ -44,7 +44,7 @@ class Inbox:
             "failure",
             "numbers",
             "overflows",
-            "patience",
+            "idle_limit",
             "policy",
         ),
         *("queue", "returned", "skipped", "warned", "was_read"),
@@ -65,7 +65,7 @@ class Inbox:
         self.failure: KittiwakeError | None = None
         self.returned: deque[Notification] | None = None
         self.head: Notification | None = None
-        self.idle = self.patience = 0
+        self.idle = self.idle_limit = 0
 
     @property
     def lossy(self) -> bool:

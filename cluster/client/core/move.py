@@ -53,7 +53,7 @@ class FormerSession:
         self._reader = reader
         self._delivery = delivery
         self._held: dict[Key, ReceivedNotification] = {}
-        self._held_valid: list[NotifyValid] = []
+        self._held_retained: list[NotifyValid] = []
         self._held_results: list[Notify] = []
         self._arrived = delivery.received
         self.over = False
@@ -90,7 +90,7 @@ class FormerSession:
                     case Notify():
                         touched |= self._notify(frame)
                     case NotifyValid():
-                        touched |= self._delivery.notify_valid(frame, counted=False)
+                        touched |= self._delivery.notify_retained(frame, counted=False)
                         self._count_arrived(len(frame.run) // 4)
                     case NotifyPast():
                         touched |= self._delivery.notify_past(frame, counted=False)
@@ -142,18 +142,18 @@ class FormerSession:
             else:
                 self._held[one.key] = one
 
-    def hold_valid(self, frame: NotifyValid) -> None:
+    def hold_retained(self, frame: NotifyValid) -> None:
         """Buffer a frame of retained publications from the new connection until the old one has closed."""
-        self._held_valid.append(frame)
+        self._held_retained.append(frame)
 
     def end(self) -> set[Inbox]:
         """Deliver the buffered notifications after the old connection has closed, and return their inboxes."""
         self.over = True
         touched: set[Inbox] = set()
         self._delivery.former_came()
-        for frame in self._held_valid:
-            touched |= self._delivery.notify_valid(frame, counted=True)
-        self._held_valid.clear()
+        for frame in self._held_retained:
+            touched |= self._delivery.notify_retained(frame, counted=True)
+        self._held_retained.clear()
         held, self._held = self._held, {}
         for one in held.values():
             if not self._delivery.watermarks.raise_to(one.run[:2], one.sequence):
@@ -173,5 +173,5 @@ class FormerSession:
         are discarded.
         """
         self._held_results.clear()  # the rules restart on the next connection
-        self._held_valid.clear()  # the next connection receives them again
+        self._held_retained.clear()  # the next connection receives them again
         self._held = {key: one._replace(counted=False) for key, one in self._held.items()}

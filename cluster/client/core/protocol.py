@@ -333,9 +333,9 @@ class ClientProtocol:
         elif isinstance(frame, NotifyValid):
             self.delivery.hold(len(frame.run) // 4)
             if self.former is not None:
-                self.former.hold_valid(frame)
+                self.former.hold_retained(frame)
                 return
-            touched = self.delivery.notify_valid(frame, counted=True)
+            touched = self.delivery.notify_retained(frame, counted=True)
             if touched:
                 outcomes.append(Arrived(touched))
         elif isinstance(frame, NotifyPast):

@@ -61,7 +61,7 @@ class Unread:
             return self._of_session(inboxes, waiting) if crowded else []
         reading = any(inbox.was_read or inbox in waiting for inbox in inboxes)
         for inbox in inboxes:
-            inbox.patience = FORGOTTEN_LOOKS if reading and not inbox.was_read else LONG_LOOKS
+            inbox.idle_limit = FORGOTTEN_LOOKS if reading and not inbox.was_read else LONG_LOOKS
             if inbox.aside:
                 self._look_after(inbox)
         return self._set_aside(inboxes) if crowded and len(inboxes) > 1 else []
@@ -83,8 +83,8 @@ class Unread:
         """
         for inbox in sorted(inboxes, key=lambda one: -len(one.queue)):
             others = any(one is not inbox and (one.was_read or one in waiting) for one in inboxes)
-            patience = QUIET_LOOKS if others and not inbox.was_read else LONG_LOOKS
-            if inbox.idle >= patience and not inbox.aside:
+            idle_limit = QUIET_LOOKS if others and not inbox.was_read else LONG_LOOKS
+            if inbox.idle >= idle_limit and not inbox.aside:
                 return [inbox]
         return []
 
@@ -106,7 +106,7 @@ class Unread:
             return False
         if inbox.policy == DISCONNECT:
             return True
-        inbox.overflows = inbox.idle >= inbox.patience
+        inbox.overflows = inbox.idle >= inbox.idle_limit
         return not inbox.overflows
 
     def _look_after(self, inbox: Inbox) -> None:

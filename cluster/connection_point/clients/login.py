@@ -229,7 +229,7 @@ class Login:
         if connection.is_mqtt and session.durable and (stored := session.durable.mqtt) and stored.will is None:
             stored.instance = hello.instance  # now, because it would cost a second write after CONNACK
         session.knows_past = hello.past
-        session.knows_folds = hello.durable_folds if hello.durable else hello.folds
+        session.supports_rules = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules
         session.rules.takes_notices = hello.skips
         session.guest = connection.guest

@@ -55,7 +55,7 @@ class Turns:
         connections: Connections,
         client_requests: ClientRequests,
         changes: PendingChanges,
-        validity: RetainedService,
+        retained: RetainedService,
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -64,7 +64,7 @@ class Turns:
         self._connections = connections
         self._client_requests = client_requests
         self._changes = changes
-        self._validity = validity
+        self._retained = retained
         self._behind: dict[int, Connection] = {}
         """Connections with unprocessed frames, in the order in which they will be served."""
         self._parked: dict[int, Connection] = {}
@@ -160,7 +160,7 @@ class Turns:
                 self._spent[number] = connection
         if not self._behind:
             return
-        may_go_on = not self._membership.recovering and not self._changes.full and not self._validity.full
+        may_go_on = not self._membership.recovering and not self._changes.full and not self._retained.full
         left = ROUND_US_MOST
         for number, connection in list(self._behind.items()):
             if left <= 0:

@@ -85,7 +85,7 @@ class Guard:
             chunk = replace(chunk, lengths=columns.pack(columns.UINT32, map(len, payloads)), payload=payload)
         return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
 
-    def admitted_valid(self, publications: Iterable[RetainedPublication]) -> list[RetainedPublication]:
+    def admitted_retained(self, publications: Iterable[RetainedPublication]) -> list[RetainedPublication]:
         """Return the retained publications that the client may receive.
 
         All are tested regardless of their timestamp, because the query that found them may predate the permission.

@@ -58,7 +58,7 @@ class NotificationIntake:
         watermarks: Watermarks,
         journal: Journal,
         tokens: RunTokens,
-        folds: RuleRunner,
+        rule_runner: RuleRunner,
         replays: Replays,
         writer: NotificationWriter,
         rule_keys: int,
@@ -70,7 +70,7 @@ class NotificationIntake:
         self._watermarks = watermarks
         self._journal = journal
         self._tokens = tokens
-        self._folds = folds
+        self._rule_runner = rule_runner
         self._replays = replays
         self._writer = writer
         self._groups = GroupDeliveries()
@@ -123,8 +123,8 @@ class NotificationIntake:
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
             chunk = self._filter(session, chunk, is_addressed)
-            if session.folds and len(chunk):
-                chunk, results = self._folds.take(session, chunk)
+            if session.rule_subscriptions and len(chunk):
+                chunk, results = self._rule_runner.take(session, chunk)
                 if results is not None:
                     # A durable session gets only what is on disk, so its subscriber now waits for this batch.
                     can_wait &= session.durable is None
@@ -196,13 +196,13 @@ class NotificationIntake:
         if session.durable is not None and chunk.run:
             self._save_watermarks(chunk)  # even if nothing is queued: a rule often consumes a reading silently
             session.durable.received_from(map(_publisher, chunk.runs))
-        elif session.folds:
+        elif session.rule_subscriptions:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
         if is_addressed and len(chunk):
             chunk = without_internal(session, chunk)  # before any test that could probe those attributes
         if session.context_filters is not None and len(chunk):
             chunk = session.context_filters.admitted(chunk)  # this can add matches, so it runs before `addressed`
-        if (is_addressed or (session.folds and takes_results_only(session))) and len(chunk):
+        if (is_addressed or (session.rule_subscriptions and takes_results_only(session))) and len(chunk):
             chunk = addressed(session, chunk)
         # This comes last, because it records what has arrived live, which must include only what the client receives.
         if subscriptions.initials and len(chunk):

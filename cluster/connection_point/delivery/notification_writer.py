@@ -49,9 +49,9 @@ class NotificationWriter:
         connections: Connections,
         tokens: RunTokens,
         initial_delivery: InitialDelivery,
-        fold_moves: RuleMoves,
+        rule_moves: RuleMoves,
     ) -> None:
-        self._fold_moves = fold_moves
+        self._rule_moves = rule_moves
         self._flow = config.flow
         self._clock = clock
         self._table = table
@@ -147,7 +147,7 @@ class NotificationWriter:
             if session.holds:
                 self._tokens.release(session)
             has_all = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
-            if has_all and self._fold_moves.hand_over(session):
+            if has_all and self._rule_moves.hand_over(session):
                 bye = Bye("moved", "all that was underway has come")
                 self._connections.refuse(self._table.connections[session.connection], bye)
 

@@ -3,7 +3,7 @@
 A session belongs to one connection point, its *home*, and is stored in the file of that slot. Terms:
 
     position           a notification's sequence number in the session; it starts at 1 and never changes
-    unsettled          not yet acknowledged or removed; kept in memory and on disk, and sent again on the next connection
+    unsettled          not yet acknowledged or removed; kept in memory and on disk, and resent on the next connection
     in flight    unsettled and sent on the current connection; limited by the client's window and in bytes
 
 The guarantees follow from the order of disk writes:

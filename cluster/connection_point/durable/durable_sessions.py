@@ -67,12 +67,12 @@ class DurableSessions:
         publication_intake: PublicationIntake,
         changes: PendingChanges,
         client_departure: ClientDeparture,
-        validity: RetainedService,
-        folds: RuleRunner,
+        retained: RetainedService,
+        rule_runner: RuleRunner,
         replays: Replays,
     ) -> None:
         self._replays = replays
-        self._folds = folds
+        self._rule_runner = rule_runner
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -88,7 +88,7 @@ class DurableSessions:
         self._publication_intake = publication_intake
         self._changes = changes
         self._client_departure = client_departure
-        self._validity = validity
+        self._retained = retained
         self._unregistered: dict[int, Session] = {}
         """Restored sessions, by number, whose subscriptions have not been sent to the matchers yet."""
         self._retrying: dict[int, DurableSession] = {}
@@ -122,7 +122,7 @@ class DurableSessions:
         session.make_durable(durable)
         texts = {number: held.filter for number, held in durable.subscriptions.items()}
         if any(map(names_in, texts.values())):
-            session.context_filters = ContextFilters.restored(durable.context, durable.share_context_valid(), texts)
+            session.context_filters = ContextFilters.restored(durable.context, durable.share_context_retained(), texts)
         for number in {0, *texts}:
             session.subscriptions.set_live(number, number in texts)
         session.subscriptions.closed_any = True  # matches for a subscription that was closed earlier may still arrive
@@ -171,7 +171,7 @@ class DurableSessions:
             max_deliver=hello.max_deliver,
             reports_handed=hello.reports_handed,
         )
-        self._folds.send_failures(session)
+        self._rule_runner.send_failures(session)
         session.greeting = (resumed, listed)
         self._journal.then(partial(self.greet, session))
         return session
@@ -228,9 +228,9 @@ class DurableSessions:
         del self._table.sessions[durable.number]
         self._table.touched.pop(durable.number, None)
         for initial in durable.serving.values():
-            self._validity.searches.forget(durable.number, initial)
+            self._retained.searches.forget(durable.number, initial)
         self._replays.forget(session)
-        self._folds.forget(session)
+        self._rule_runner.forget(session)
         self._resident_sessions.end(durable)
         session.subscriptions.held.charge_to(None)
         self._table.recounted.add(durable.number)

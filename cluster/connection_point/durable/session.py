@@ -71,7 +71,7 @@ SPARED = 250_000
 It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
 """
 CARRIED = 0
-"""The key of `SessionUsage.carried` among the stored delivery counts. It is no position, so earlier releases ignore it."""
+"""The key of `SessionUsage.carried` in the stored delivery counts. It is no position, so older releases ignore it."""
 
 
 _NO_SHELF = PausedQueue(0, SessionUsage(SharedUsage(), ""), Durable())
@@ -151,7 +151,7 @@ class DurableSession(SessionQueue):
         self.subscriptions: dict[int, HeldSubscription] = {}
         self.context: dict[str, Scalar] = {}
         """The values of the `$names` in the session's subscriptions."""
-        self.context_valid: set[int] = NO_SET
+        self.context_retained: set[int] = NO_SET
         """The subscriptions that get retained publications again whenever the client changes its filter variables."""
         self.detached_ms: int | None = None
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
@@ -193,7 +193,7 @@ class DurableSession(SessionQueue):
         queue.stored = state.next_position - 1
         queue.settled = Ranges(state.settled)
         queue.discarded = state.upto
-        session._losses.unreported = state.untold or NO_DICT
+        session._losses.unreported = state.unreported or NO_DICT
         for held in saved.subscriptions:
             session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
         aside = [(first, decode_entries(encoded)) for first, _, encoded in saved.segments if first >= ASIDE]
@@ -478,7 +478,7 @@ class DurableSession(SessionQueue):
         self._places.open(number, initial)
         self.save()
 
-    def accepts_valid(self, number: int) -> bool:
+    def accepts_retained(self, number: int) -> bool:
         """Return whether more retained publications may be queued for a subscription.
 
         They may fill half of the quota. For a connected client they may exceed that, up to AHEAD unsent ones at a time,
@@ -512,18 +512,18 @@ class DurableSession(SessionQueue):
         self._places.close(number)
         self.save()
 
-    def share_context_valid(self) -> set[int]:
-        """Return `context_valid` as a set that the caller may keep and change."""
-        if self.context_valid is NO_SET:
-            self.context_valid = set()
-        return self.context_valid
+    def share_context_retained(self) -> set[int]:
+        """Return `context_retained` as a set that the caller may keep and change."""
+        if self.context_retained is NO_SET:
+            self.context_retained = set()
+        return self.context_retained
 
     def _resume_places(self, state: SavedState) -> None:
         if self._places.resume(state.places, state.given, self.subscriptions):
             self.save()
-        if numbers := self.subscriptions.keys() & state.context_valid:
-            self.share_context_valid().update(numbers)
-        for number in self.context_valid & self.serving.keys():
+        if numbers := self.subscriptions.keys() & state.context_retained:
+            self.share_context_retained().update(numbers)
+        for number in self.context_retained & self.serving.keys():
             self.serving[number].live_has_gaps = True
 
     # The connection ----------------------------------------------------------------------------------------------
@@ -744,7 +744,7 @@ class DurableSession(SessionQueue):
         self.mqtt = state.mqtt
         self.publishers.inherit(state.recent_digests)
         self._share.is_owned, self.identity = self.is_owned or state.owned, state.identity or self.identity
-        self._losses.unreported = state.untold or NO_DICT
+        self._losses.unreported = state.unreported or NO_DICT
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
         delivery_progress = self._delivery_progress
         delivery_progress.deliveries = decode_deliveries(deliveries)
@@ -873,7 +873,7 @@ class DurableSession(SessionQueue):
             self.receives,
             mqtt=self.mqtt,
             context=self.context,
-            context_valid=sorted(self.context_valid),
+            context_retained=sorted(self.context_retained),
             identity=self.identity,
             digests=self.publishers.digests,
         )

@@ -26,7 +26,7 @@ class SavedState(msgspec.Struct, array_like=True):
     settled: list[tuple[int, int]]
     """The ranges of queue positions above `upto` that are acknowledged or removed."""
     window: int
-    untold: Unreported
+    unreported: Unreported
     """The dropped notifications that were not reported to the client yet."""
     places: list[Placed] = []
     """The ranges of queue positions reserved for new subscriptions' retained publications, in order."""
@@ -46,7 +46,7 @@ class SavedState(msgspec.Struct, array_like=True):
     receives: str | None = None
     mqtt: MqttState | None = None
     context: dict[str, bool | int | float | str] = {}
-    context_valid: list[int] = []
+    context_retained: list[int] = []
     publishers: list[tuple[str, int]] | None = None
     """(publisher, instance) of the recent notifications. Earlier releases saved it instead of `digests`."""
     identity: str = ""

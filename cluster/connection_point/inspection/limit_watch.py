@@ -80,13 +80,13 @@ class LimitWatch:
         """Return the fullest quotas, from 1 % on. Each device may be a user, so the unreported users take turns."""
         parts, accounts = self._parts, self._parts.receive_permissions.filter_quotas.accounts
         waiting = self._users = self._users or list(accounts)
-        quotas = [(*one, "") for one in parts.validity.store.result_quotas()]
+        quotas = [(*one, "") for one in parts.retained.store.result_quotas()]
         for user in dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]):
             if (account := accounts.get(user)) is not None:
                 held = {
                     "connections": parts.login.connections_of(user),
                     "durable_sessions": parts.resident_sessions.count_of(user),
-                    "valid_publications": parts.validity.store.count_of(user),
+                    "valid_publications": parts.retained.store.count_of(user),
                     "filter_bytes": account.size,
                 }
                 quotas += [
@@ -117,7 +117,7 @@ class LimitWatch:
 
     def _pools(self, has_dropped: bool) -> Iterator[LimitUse]:
         parts, durable = self._parts, self._config.durable
-        connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.folds.budgets
+        connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.rule_runner.budgets
         yield self._use(*connections.fill(), has_refused=self._has_risen("connections", connections.refused_at_limit))
         if parts.clock.now_ms >= self._memory_due_ms:
             self._memory, self._memory_due_ms = self.memory_fill(), parts.clock.now_ms + MEMORY_EVERY_MS
@@ -131,8 +131,8 @@ class LimitWatch:
         budgets.adjust()
         yield self._use("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False
-        has_refused = self._has_risen("valid", parts.validity.store.refused)
-        for setting, fill, subject in parts.validity.store.fills():
+        has_refused = self._has_risen("valid", parts.retained.store.refused)
+        for setting, fill, subject in parts.retained.store.fills():
             yield self._use(setting, fill, subject, has_refused=has_refused)
 
     def _queues(self, has_dropped: bool) -> Iterator[LimitUse]:
@@ -147,19 +147,23 @@ class LimitWatch:
                 yield self._use(setting, fill, _subject(session.client_id), has_refused=has_dropped or fill > 1)
 
     def _rules(self) -> Iterator[LimitUse]:
-        folds = self._parts.folds
-        rules = folds.active
+        rule_runner = self._parts.rule_runner
+        rules = rule_runner.active
         if rules is None:  # restored rules may already be near a limit
-            rules = {one: None for session in self._parts.table.sessions.values() for one in session.folds.values()}
-        folds.active = {}
-        for folded in rules:
-            if folded.fold is not None:
-                table = folded.fold.table
+            rules = {
+                one: None
+                for session in self._parts.table.sessions.values()
+                for one in session.rule_subscriptions.values()
+            }
+        rule_runner.active = {}
+        for subscription in rules:
+            if subscription.running_rule is not None:
+                table = subscription.running_rule.table
                 fill, setting = table.nearest_limit()
                 has_refused, table.has_refused = table.has_refused, False
                 if 100 * fill >= NEAR_PERCENT:
-                    folds.active[folded] = None
-                    yield self._use(setting, fill, _subject(folded.session.client_id), has_refused=has_refused)
+                    rule_runner.active[subscription] = None
+                    yield self._use(setting, fill, _subject(subscription.session.client_id), has_refused=has_refused)
 
 
 def _subject(client_id: str) -> str:

@@ -5,8 +5,8 @@ The answer is a JSON document with up to two parts:
     subscriber    if the session is here: its state, its subscription, and its notification of the publication
     publisher     if the publisher is or recently was connected here: the progress of its publications
 
-`cluster/language/why.py` interprets the facts in the operator's process. It also evaluates the filter there, because the
-publication's attributes are not known here and evaluation would take processor time from the clients.
+`cluster/language/why.py` interprets the facts in the operator's process. It also evaluates the filter there, because
+the publication's attributes are not known here and evaluation would take processor time from the clients.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def part_for(request: Explain, asked: Session, sessions: Iterable[Session], now_
     """Return the part of a divided condition that has processed the publication here, or else the one that is asked."""
     name = publisher_of(asked.client_id)
     parts = (one for one in sessions if publisher_of(one.client_id) == name)
-    return next((one for one in parts if _folded(request, one, now_us)), asked)
+    return next((one for one in parts if _rule_facts(request, one, now_us)), asked)
 
 
 def _subscriber(
@@ -106,7 +106,7 @@ def _subscriber(
             "permission": None if session.permission.unrestricted_receive else session.permission.receives,
             "dropped_lately": recent.drops(session.key, number),
         }
-        if number in session.folds and (query := session.folds[number].query) is not None:
+        if number in session.rule_subscriptions and (query := session.rule_subscriptions[number].query) is not None:
             subscription["rule"] = query.text
         names = names_in(f"{session.spelling(number)} {subscription.get('rule', '')}")
         if names:
@@ -115,14 +115,14 @@ def _subscriber(
             subscription["context_us"] = session.context_filters.changed_us
         facts["subscription"] = subscription
     if request.publisher:
-        facts["notification"] = _notification(request, recent, session) or _folded(request, session, now_us)
+        facts["notification"] = _notification(request, recent, session) or _rule_facts(request, session, now_us)
     return facts
 
 
-def _folded(request: Explain, session: Session, now_us: int) -> NotificationFacts | None:
+def _rule_facts(request: Explain, session: Session, now_us: int) -> NotificationFacts | None:
     """Describe how the subscription's rule processed the publication; None if the rule has no record of it."""
-    folded = session.folds.get(request.number)
-    found = None if folded is None else folded.explain(request.publisher, request.sequence, now_us)
+    subscription = session.rule_subscriptions.get(request.number)
+    found = None if subscription is None else subscription.explain(request.publisher, request.sequence, now_us)
     if found is None:
         return None
     taken_us, outcome = found
@@ -154,7 +154,7 @@ def _publisher(request: Explain, recent: Recent, session: Session | None) -> Pub
     facts: PublisherFacts = {}
     name, sequence = request.publisher, request.sequence
     # Each part of a divided condition has its own sequence numbers, so one part's progress proves nothing.
-    if session is not None and not any(one.is_part for one in session.folds.values()):
+    if session is not None and not any(one.is_part for one in session.rule_subscriptions.values()):
         facts["published"] = (
             None if session.publications.next_sequence is None else session.publications.next_sequence - 1
         )

@@ -64,16 +64,16 @@ class ConnectionArrivals:
         self._waiting = waiting
         self._new_number = new_number
         self.stand_ins: dict[tuple[int, int], tuple[Connection, _StandIn]] = {}
-        """By the giver's slot and its number for the move."""
+        """By the donor's slot and its number for the move."""
         self._arrived: list[Session] = []
-        """The clean sessions that still skip what their giver had received."""
+        """The clean sessions that still skip what their donor had received."""
         self._earlier: dict[tuple[int, int], Sequences] = {}
         """`Offer.earlier`, by the key of the offer that brought it."""
-        parts.channel.on_restart.append(self._giver_restarted)
+        parts.channel.on_restart.append(self._donor_restarted)
 
-    def offered(self, giver: int, message: OfferClient) -> None:
-        """Open the session that a giver offers, or close it because the offer is withdrawn."""
-        parts, key = self._parts, (giver, message.number)
+    def offered(self, donor: int, message: OfferClient) -> None:
+        """Open the session that a donor offers, or close it because the offer is withdrawn."""
+        parts, key = self._parts, (donor, message.number)
         if not message.offer:
             self._close(key)
             return
@@ -95,7 +95,7 @@ class ConnectionArrivals:
         parts.connections.add(connection)
         session = parts.login.attach(connection, hello)
         session.greeting, session.overlap, session.rules.coming = (False, []), Overlap(is_taker=True), ComingState()
-        session.awaits_socket, session.overlap.earlier = True, self._earlier.get((giver, offer.earlier_in), NO_DICT)
+        session.awaits_socket, session.overlap.earlier = True, self._earlier.get((donor, offer.earlier_in), NO_DICT)
         self._turns.submit(connection, offer.subscriptions)
 
     def _close(self, key: tuple[int, int]) -> None:
@@ -105,14 +105,14 @@ class ConnectionArrivals:
                 self._parts.connections.remove(connection)
             self._parts.channel.send(key[0], AboutOffer(key[1], False))
 
-    def _giver_restarted(self, slot: int) -> None:
+    def _donor_restarted(self, slot: int) -> None:
         for key in [key for key in self.stand_ins if key[0] == slot]:
             connection, _ = self.stand_ins.pop(key)  # the new process has its own numbers, and gets no reply
             if connection.session is not None:
                 self._parts.connections.remove(connection)
 
     def step(self) -> None:
-        """Join the waiting connections to their sessions, and answer the givers."""
+        """Join the waiting connections to their sessions, and answer the donors."""
         parts, buffered = self._parts, 0
         for endpoint, arrival in list(self._waiting.items()) if parts.availability.may_serve else ():
             try:
@@ -128,7 +128,7 @@ class ConnectionArrivals:
             if stand_in.has_failed or is_late or buffered > 2 * BUFFERED_BYTES:
                 self._close(key)
             elif buffered > BUFFERED_BYTES and not stand_in.is_declined:
-                stand_in.is_declined = True  # the giver withdraws the offer, unless the socket is on its way
+                stand_in.is_declined = True  # the donor withdraws the offer, unless the socket is on its way
                 parts.channel.send(key[0], AboutOffer(key[1], False))
             elif not stand_in.unanswered and not stand_in.is_reported:
                 stand_in.is_reported = True
@@ -179,7 +179,7 @@ class ConnectionArrivals:
         if session.guard is not None:  # the permission has changed during the move
             session.outbox.sift(session.guard.admitted)
         session.rules.coming = ComingState(state.rules)
-        parts.fold_moves.move_over(session, is_whole=True)
+        parts.rule_moves.move_over(session, is_whole=True)
         self._table.touched[session.key & SESSION_MASK] = session
         self._arrived.append(session)
 

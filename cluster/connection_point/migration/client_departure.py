@@ -34,7 +34,7 @@ MOVING_AT_ONCE = 500
 
 A client that exceeds this by itself moves alone.
 """
-PATIENCE_MS = 1000
+WAIT_LIMIT_MS = 1000
 """How long to wait for a client to move before asking other clients in its place.
 
 After this time, the client no longer counts towards MOVING_AT_ONCE.
@@ -51,7 +51,7 @@ class ClientDeparture:
         table: ClientTable,
         out: Output,
         changes: PendingChanges,
-        validity: RetainedService,
+        retained: RetainedService,
         divisions: Divisions,
     ) -> None:
         self._clock = clock
@@ -59,7 +59,7 @@ class ClientDeparture:
         self._table = table
         self._out = out
         self._changes = changes
-        self._validity = validity
+        self._retained = retained
         self._divisions = divisions
         self._session_sender: SessionSender | None = None
         self._is_due = False
@@ -148,7 +148,7 @@ class ClientDeparture:
                 if self._going and count > room:
                     break
                 room -= count
-                self._going[number] = (now_ms + PATIENCE_MS, count)
+                self._going[number] = (now_ms + WAIT_LIMIT_MS, count)
                 session.was_asked_to_move = True
                 first = place % max(len(addresses), 1)
                 self._out.write(session, frames.Move([*addresses[first:], *addresses[:first]]))
@@ -162,7 +162,7 @@ class ClientDeparture:
     def stay(self) -> None:
         """Cancel this connection point's departure. Durable sessions past the point of no return still migrate."""
         self.session_sender.stay()
-        self._stays = self.moving is not None and self.session_sender.underway
+        self._stays = self.moving is not None and self.session_sender.pending
         if not self._stays:
             self.moving = None
         self.schedule_check()
@@ -191,10 +191,10 @@ class ClientDeparture:
 
     def schedule_check(self) -> None:
         """Schedule a check of the departure for the end of the round. A check per event would take quadratic time."""
-        if self._stays and not self.session_sender.underway:
+        if self._stays and not self.session_sender.pending:
             self._stays, self.moving = False, None
         self._is_due = (
-            self.moving is not None or bool(self._waiting or self._before_barrier) or self.session_sender.underway
+            self.moving is not None or bool(self._waiting or self._before_barrier) or self.session_sender.pending
         )
 
     def step(self) -> None:
@@ -202,7 +202,7 @@ class ClientDeparture:
 
         Also continue the divisions of conditions, which wait for the same view changes.
         """
-        if self._divisions.underway:
+        if self._divisions.pending:
             self._divisions.step()
         if self._is_due:
             self._advance()
@@ -218,7 +218,7 @@ class ClientDeparture:
             self._ask(self.moving)
         self.session_sender.begin(self.moving)  # a session may have migrated here since the last call
         if not self._table.sessions and self._changes.settled and not (self._table.due_wills or self.has_duties()):
-            if not self._validity.handover.leave():
+            if not self._retained.handover.leave():
                 return  # valid publications are still being handed over, or a disk write is pending
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
         elif (self.session_sender.all_held and not self._divisions.holds_sessions) or self._has_waiting():

@@ -72,7 +72,7 @@ class ClientMoves:
     @property
     def is_busy(self) -> bool:
         """Whether no batch of moves can start now."""
-        is_moving = self._durable.underway or bool(self._clean.moves) or self._departure.moving is not None
+        is_moving = self._durable.pending or bool(self._clean.moves) or self._departure.moving is not None
         return is_moving or self._membership.recovering or bool(self._journal.waits_for)
 
     def _connection(self, session: Session) -> Connection | None:
@@ -86,7 +86,7 @@ class ClientMoves:
         if durable is not None and not self._durable.can_move(session):
             return None
         if session.is_condition:
-            is_dividing = session.client_id in self._divisions.underway or self._divisions.listed(session) is None
+            is_dividing = session.client_id in self._divisions.pending or self._divisions.listed(session) is None
             return None if is_dividing else UNNOTICED
         if connection is None:  # a client with a held will is about to return
             return None if session.as_durable.will_hold_s else UNNOTICED

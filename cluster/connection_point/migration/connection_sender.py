@@ -52,7 +52,7 @@ class CleanSession(msgspec.Struct, array_like=True):
     """What travels with the socket."""
 
     offer: tuple[int, int]
-    """The giver's slot, and its number for the move."""
+    """The donor's slot, and its number for the move."""
     unsent: list[Chunk]
     marks: list[tuple[str, int, int]]
     rules: bytes
@@ -82,7 +82,7 @@ def is_live(session: Session) -> bool:
 
 
 class ConnectionSender:
-    """The giver's side of the moves of clean MQTT sessions."""
+    """The donor's side of the moves of clean MQTT sessions."""
 
     def __init__(
         self,

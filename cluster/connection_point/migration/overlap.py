@@ -12,14 +12,14 @@ from cluster.messages.handover import SharedMatch
 
 
 class Overlap:
-    """The giver records what it has queued since the move began. The taker buffers, and later skips those."""
+    """The donor records what it has queued since the move began. The taker buffers, and later skips those."""
 
     def __init__(self, *, is_taker: bool) -> None:
         self.marks = SessionMarks()
         self.buffer: list[Chunk] | None = [] if is_taker else None
         self.buffered_bytes = 0
         self.earlier: Sequences = NO_DICT
-        """The giver's watermarks from before the move. A recovery can still repeat those publications."""
+        """The donor's watermarks from before the move. A recovery can still repeat those publications."""
 
     def admit(self, chunk: Chunk, shared: Collection[int]) -> Chunk:
         """Return the notifications to queue now."""
@@ -34,7 +34,7 @@ class Overlap:
     def take_over(
         self, marks: list[tuple[str, int, int]], given: list[SharedMatch], shared: Collection[int]
     ) -> list[Chunk]:
-        """Stop buffering, and return the buffered notifications that are beyond the giver's marks."""
+        """Stop buffering, and return the buffered notifications that are beyond the donor's marks."""
         buffer, self.buffer, self.marks = self.buffer or [], None, SessionMarks(marks)
         self.marks.given = set(given)
         return [self.admit(chunk, shared) for chunk in buffer]

@@ -40,7 +40,7 @@ class _MovedRules(msgspec.Struct, array_like=True):
     """The receive permission under which the state was computed."""
     marks: Sequences
     """The last sequence that the rules processed from each publisher."""
-    folds: dict[int, MovedRule]
+    rule_states: dict[int, MovedRule]
     retained: list[Retained]
 
 
@@ -49,8 +49,11 @@ _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 def moved_rules(session: Session) -> bytes:
     """Serialise the state of a session's rules, for `ComingState.state`."""
-    rules, folds = session.rules, {number: folded.moved() for number, folded in session.folds.items()}
-    return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), folds, [*rules.retained]))
+    rules, rule_states = (
+        session.rules,
+        {number: subscription.moved() for number, subscription in session.rule_subscriptions.items()},
+    )
+    return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), rule_states, [*rules.retained]))
 
 
 class RuleMoves:
@@ -63,14 +66,14 @@ class RuleMoves:
         channel: PeerChannel,
         resumption: RuleResumption,
         changes: PendingChanges,
-        validity: RetainedService,
+        retained: RetainedService,
     ) -> None:
         self._membership = membership
         self._table = table
         self._channel = channel
         self._resumption = resumption
         self._changes = changes
-        self._validity = validity
+        self._retained = retained
         self._in_flight: dict[int, tuple[Session, int]] = {}
         """By session key: the sessions whose state is being sent, each with the receiver's slot."""
         channel.on_restart.append(self._abandon)
@@ -89,7 +92,7 @@ class RuleMoves:
         Call this only after all output of the rules has been written to the client.
         """
         rules = session.rules
-        if session.folds and rules.successor is not None and not rules.are_stopped:
+        if session.rule_subscriptions and rules.successor is not None and not rules.are_stopped:
             rules.are_stopped = True
             slot = slot_of(ClientKey(rules.successor))
             if self._is_member(slot):
@@ -146,18 +149,18 @@ class RuleMoves:
         if is_whole and coming.state is not None:
             moved = _moved_rules(coming.state)
             if moved.receives == rules.receives:
-                states, rules.taken_before = moved.folds, moved.marks
-                rules.retained = rules.retained | dict.fromkeys(moved.retained, self._validity.now_ms)
-        for folded in [one for one in session.folds.values() if one.awaits_state]:
-            restarted = partial(self._give_valid, wanted=folded.awaits_valid)
-            self._resumption.resume(folded, states.get(folded.number), rules.taken_before, restarted)
+                states, rules.taken_before = moved.rule_states, moved.marks
+                rules.retained = rules.retained | dict.fromkeys(moved.retained, self._retained.now_ms)
+        for subscription in [one for one in session.rule_subscriptions.values() if one.awaits_state]:
+            restarted = partial(self._give_retained, wanted=subscription.awaits_retained)
+            self._resumption.resume(subscription, states.get(subscription.number), rules.taken_before, restarted)
 
-    def _give_valid(self, folded: RuleSubscription[Session], *, wanted: bool) -> None:
+    def _give_retained(self, subscription: RuleSubscription[Session], *, wanted: bool) -> None:
         """Feed the retained publications to a restarted rule, if its client requested them."""
-        subscriptions, number = folded.session.subscriptions, folded.number
+        subscriptions, number = subscription.session.subscriptions, subscription.number
         held = subscriptions.held.get(number)
         if wanted and held is not None and held.normal_form is not None:
-            folded.awaits_valid = True
+            subscription.awaits_retained = True
             initial = subscriptions.serving[number] = subscriptions.initials[number] = Initial(number, held.normal_form)
             if not self._membership.recovering and held.change not in self._changes.in_flight:
-                self._validity.searches.ask(folded.session.key & SESSION_MASK, initial)
+                self._retained.searches.ask(subscription.session.key & SESSION_MASK, initial)

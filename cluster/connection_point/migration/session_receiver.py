@@ -94,12 +94,12 @@ class SessionReceiver:
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
-        validity: RetainedService,
-        fold_resumption: RuleResumption,
+        retained: RetainedService,
+        rule_resumption: RuleResumption,
         replays: Replays,
     ) -> None:
         self._replays = replays
-        self._fold_resumption = fold_resumption
+        self._rule_resumption = rule_resumption
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -114,7 +114,7 @@ class SessionReceiver:
         self._durable_sessions = durable_sessions
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
-        self._validity = validity
+        self._retained = retained
         self._arrivals: dict[str, ArrivingSession] = {}
         self._opening: dict[str, ArrivingSession] = {}
         """The arrivals that have not been reported as held."""
@@ -201,7 +201,7 @@ class SessionReceiver:
         session = self._durable_sessions.detached(durable, access_point)
         session.guest = None if message.guest is None else GuestLogin(*message.guest)
         self._replays.open_held(session)
-        self._fold_resumption.open_held(session)
+        self._rule_resumption.open_held(session)
         arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session)
         self._journal.close_gate()  # also for a session without subscriptions
         self._opening[client_id] = arrival
@@ -237,11 +237,11 @@ class SessionReceiver:
         if message.away_ms is not None and self._clock.now_ms:
             durable.detached_ms = self._clock.now_ms - message.away_ms
         self._replays.take_over(session, message.replays)
-        if session.folds:
-            self._fold_resumption.take_over(session, message.folds, {mark[:2]: mark[2] for mark in message.marks})
-        self._journal.then(partial(self._is_here, client_id, arrival, durable))
+        if session.rule_subscriptions:
+            self._rule_resumption.take_over(session, message.rule_states, {mark[:2]: mark[2] for mark in message.marks})
+        self._journal.then(partial(self._on_arrived, client_id, arrival, durable))
 
-    def _is_here(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
+    def _on_arrived(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
         """Take ownership of a session whose data is now on disk."""
         del self._arrivals[client_id]
         self._opening.pop(client_id, None)
@@ -251,7 +251,7 @@ class SessionReceiver:
         if not self._membership.recovering:
             for initial in durable.serving.values():
                 if not initial.asking:
-                    self._validity.searches.ask(durable.number, initial)  # the matchers already have the subscription
+                    self._retained.searches.ask(durable.number, initial)  # the matchers already have the subscription
         durable.is_known_here = False
         self._report_taken(client_id, arrival.source, arrival.handover)
 

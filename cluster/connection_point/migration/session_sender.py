@@ -34,7 +34,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
 from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.rules.rule_resumption import moved_folds
+from cluster.connection_point.rules.rule_resumption import moved_rules
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -114,7 +114,7 @@ class SessionSender:
         channel.on_restart.append(self._start_over)
 
     @property
-    def underway(self) -> bool:
+    def pending(self) -> bool:
         """Whether any session is migrating."""
         return bool(self._hands)
 
@@ -252,9 +252,9 @@ class SessionSender:
         state, deliveries, entries = durable.handed()
         assert durable.marks is not None, "a session is handed over before it is frozen"
         marks = MarksByDigest(durable.marks, [durable.publishers]).of(durable.publishers)
-        encoded, folds, replays = (
+        encoded, rule_states, replays = (
             msgspec.msgpack.encode(entries),
-            moved_folds(hand.session),
+            moved_rules(hand.session),
             moved_positions(hand.session),
         )
         message = TransferSession(
@@ -264,7 +264,7 @@ class SessionSender:
             deliveries,
             encoded,
             marks,
-            folds,
+            rule_states,
             replays,
             connection is not None and connection.is_relocating,
             hand.session.given or [],

@@ -41,7 +41,7 @@ BATCH_SUBSCRIPTIONS = 1000
 """A batch ends at this many subscriptions, because the taker must register them all at once."""
 LONG_QUEUE = 10_000
 """A session with more queued notifications is chosen late, because its queue has to be copied."""
-PATIENCE_MS = 1000
+WAIT_LIMIT_MS = 1000
 """How long a batch waits for the SDK clients that move by themselves."""
 SLACK = 0.05
 """The fraction by which the chosen load may miss a share."""
@@ -63,7 +63,7 @@ class Shedding:
         self._chosen: dict[int, deque[int]] = {}
         """The keys of the sessions to move, by taker."""
 
-    def take(self, message: MeasureLoad | ChooseClients | ShedClients) -> None:
+    def handle(self, message: MeasureLoad | ChooseClients | ShedClients) -> None:
         match message:
             case MeasureLoad():
                 self.request = self._measure(message)
@@ -114,7 +114,7 @@ class Shedding:
         for count, index in enumerate(order, 1):
             if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
                 session = self._sessions[self._keys[index] & SESSION_MASK]
-                if with_rules or not session.folds:
+                if with_rules or not session.rule_subscriptions:
                     movable[disruption, session.queue.queued > LONG_QUEUE].append(index)
             if count % PER_TICK == 0:
                 yield
@@ -139,7 +139,9 @@ class Shedding:
     def _disruption(self, key: int, taker: int) -> int | None:
         session = self._session(key)
         # The division planner spreads the parts of divided conditions, and would undo such a move.
-        if session is None or (session.folds and any(one.is_part for one in session.folds.values())):
+        if session is None or (
+            session.rule_subscriptions and any(one.is_part for one in session.rule_subscriptions.values())
+        ):
             return None
         return self._moves.disruption(session, taker)
 
@@ -155,7 +157,7 @@ class Shedding:
                 subscriptions += len(batch[-1].subscriptions.held)
         if batch:
             self._moves.move(batch, request.taker, request.address)
-        until_ms = self._clock.now_ms + PATIENCE_MS
+        until_ms = self._clock.now_ms + WAIT_LIMIT_MS
         while staying := sum(self._session(one.key) is one for one in batch):
             if not self._moves.is_busy and self._clock.now_ms > until_ms:
                 break
@@ -185,10 +187,12 @@ def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     """Return a session's load since its last sample, and the variance of that estimate."""
     traffic = session.traffic
     messages = traffic.published + traffic.durable_sent + NOTIFICATION * session.outbox.flight.sent
-    then_ms, messages_then, folded_then = traffic.load_sample or (0, messages, traffic.folded)
-    traffic.load_sample = now_ms, messages, traffic.folded
+    then_ms, messages_then, inputs_then = traffic.load_sample or (0, messages, traffic.rule_inputs)
+    traffic.load_sample = now_ms, messages, traffic.rule_inputs
     seconds = (now_ms - then_ms or 1) / 1000
     per_s = (messages - messages_then) / seconds
     alone = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
-    load = MESSAGE_US * alone + BATCHED_US * (per_s - alone) + READING_US * (traffic.folded - folded_then) / seconds
+    load = (
+        MESSAGE_US * alone + BATCHED_US * (per_s - alone) + READING_US * (traffic.rule_inputs - inputs_then) / seconds
+    )
     return load + (OFFLINE_US if session.connection is None else CONNECTED_US), MESSAGE_US * load / seconds

@@ -35,13 +35,15 @@ Decoding a large frame would keep a local client busy on a core that live messag
 class Feeding:
     """Moves notifications from a subscription's buffers into its session."""
 
-    def __init__(self, config: Config, table: ClientTable, out: Output, counters: Counters, folds: RuleRunner) -> None:
+    def __init__(
+        self, config: Config, table: ClientTable, out: Output, counters: Counters, rule_runner: RuleRunner
+    ) -> None:
         self._config = config
         self._flow = config.flow
         self._table = table
         self._out = out
         self._counters = counters
-        self._folds = folds
+        self._rule_runner = rule_runner
 
     @property
     def batch_bytes(self) -> int:
@@ -56,7 +58,7 @@ class Feeding:
         outbox = session.outbox
         if session.is_frozen or session.connection is None:
             return 0
-        if replay.number in session.folds:
+        if replay.number in session.rule_subscriptions:
             is_full = 2 * outbox.queued_bytes >= self._flow.queue_bytes
             return 0 if is_full else (self._flow.queue_messages + 1) // 2 - outbox.queued
         is_full = self._table.connections[session.connection].full_ms is not None
@@ -64,7 +66,7 @@ class Feeding:
 
     def feed(self, session: Session, replay: Replay, buffer: Buffer, space: int, budget_us: int) -> int:
         """Deliver notifications from the front of a buffer, up to its next checkpoint. Return the cost in µs."""
-        has_rule = replay.number in session.folds
+        has_rule = replay.number in session.rule_subscriptions
         cost_us = RULE_COST if has_rule else DIRECT_COST if session.durable is None else QUEUE_COST
         cost_us = cost_us if replay.is_live else max(cost_us, STORED_COST_MIN)
         taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
@@ -80,8 +82,8 @@ class Feeding:
         return cost_us * len(taken)
 
     def _deliver(self, session: Session, replay: Replay, chunk: Chunk) -> None:
-        if replay.number in session.folds:
-            rule_past.take_past(self._folds, session, replay, chunk)
+        if replay.number in session.rule_subscriptions:
+            rule_past.take_past(self._rule_runner, session, replay, chunk)
         elif session.durable is not None:
             # MQTT would show the flag as the retain flag.
             session.durable.push(chunk, given=not replay.cursor.is_caught_up and session.durable.mqtt is None)
@@ -92,7 +94,7 @@ class Feeding:
 
     def send_cursor(self, session: Session, replay: Replay) -> None:
         """Send the cursor to a client that resumes the subscription itself after a lost connection."""
-        if session.durable is None and not self._is_mqtt(session) and replay.number not in session.folds:
+        if session.durable is None and not self._is_mqtt(session) and replay.number not in session.rule_subscriptions:
             self._out.write(session, _frame(replay, NOTHING, msgspec.msgpack.encode(replay.cursor)))
 
     def _is_mqtt(self, session: Session) -> bool:

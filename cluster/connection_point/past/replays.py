@@ -90,7 +90,7 @@ class Replays:
         out: Output,
         counters: Counters,
         journal: Journal,
-        folds: RuleRunner,
+        rule_runner: RuleRunner,
     ) -> None:
         self._has_output = config.output.path is not None
         remote_ms = min(1000 * config.output.commit_age_s, REMOTE_CHECKPOINT_MS) if config.output.is_remote else 0
@@ -102,8 +102,8 @@ class Replays:
         self._out = out
         self._counters = counters
         self._journal = journal
-        self._folds = folds
-        self._feeding = Feeding(config, table, out, counters, folds)
+        self._rule_runner = rule_runner
+        self._feeding = Feeding(config, table, out, counters, rule_runner)
         self._cuts = CutRequests(clock, membership, out)
         self.stored: StoredSince | None = None
         """Since when the cluster has stored every publication, as the coordinator reports it."""
@@ -232,7 +232,7 @@ class Replays:
         """Resume the subscriptions of the sessions on disk, and remove their positions from the rules' records."""
         for saved in recovered.sessions:
             for replay in self.open_held(self._table.sessions[saved.session]):
-                records = saved.folds.get(replay.number, [])
+                records = saved.rule_states.get(replay.number, [])
                 for key, _, data in records:
                     if key == RECORD_KEY:
                         replay.resume(_position_of(data))
@@ -344,7 +344,7 @@ class Replays:
             self._ready[replay] = None
             if self._cuts.is_partial:
                 # A rule needs the rows of all logs in the order of time, and only durable sessions lose no row.
-                is_ordered = len(end) == 1 or replay.number not in self._sessions[replay].folds
+                is_ordered = len(end) == 1 or replay.number not in self._sessions[replay].rule_subscriptions
                 if replay.journal is not None and replay.is_accepted and is_ordered and not replay.is_live:
                     replay.end, replay.end_us, replay.ahead = end, None, replay.cursor
             elif replay.is_live and replay.backlog is not None:
@@ -374,7 +374,7 @@ class Replays:
         since_us, before_us = cursor.since_us, cursor.before_us
         replay.ahead, replay.read_ms, self._reading[held.subscription] = cursor, None, replay
         read = ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
-        if self.stored is not None and replay.number in session.folds and not cursor.is_caught_up:
+        if self.stored is not None and replay.number in session.rule_subscriptions and not cursor.is_caught_up:
             read = read._replace(restarts_us=tuple(sorted(one for one in self.stored.restarts_us if one > since_us)))
             if replay.outages is None:
                 replay.outages = {one: cursor.time_us for one in read.restarts_us if one > cursor.time_us}
@@ -491,7 +491,7 @@ class Replays:
         is_over = checkpoint.is_cut and cursor.time_us >= cursor.before_us
         if checkpoint.is_cut:
             rule_past.reach_cut(
-                self._folds, session, replay, cursor.before_us if is_over else cursor.time_us, is_over=is_over
+                self._rule_runner, session, replay, cursor.before_us if is_over else cursor.time_us, is_over=is_over
             )
             if replay.is_live:  # otherwise the backlog may still repeat publications from below the cut
                 self._finished.apply(replay, cursor.time_us)
@@ -507,8 +507,8 @@ class Replays:
 
     def _is_running(self, session: Session, replay: Replay) -> bool:
         """Return whether a subscription has not ended, and its session is at home here."""
-        folded = session.folds.get(replay.number)
-        if folded is not None and folded.fold is None:
+        subscription = session.rule_subscriptions.get(replay.number)
+        if subscription is not None and subscription.running_rule is None:
             replay.interrupt()  # its rule has failed, or its lifetime is over
             return False
         return replay.failure is None and _is_home(session)
@@ -520,7 +520,7 @@ class Replays:
             self._report_gaps(session, replay)
             replay.opened_ms = replay.opened_ms or self._clock.now_ms
             if replay.failure is not None:
-                self._folds.end(session, replay.number, replay.failure)  # it may have ended in another process
+                self._rule_runner.end(session, replay.number, replay.failure)  # it may have ended in another process
             elif not self._is_running(session, replay):
                 self._answer(session, replay)
             elif not self._has_output:
@@ -564,7 +564,7 @@ class Replays:
         replay.failure, replay.rows = failure, Buffer()
         replay.interrupt()
         replay.save()
-        self._folds.end(session, replay.number, failure)
+        self._rule_runner.end(session, replay.number, failure)
 
 
 def _is_home(session: Session) -> bool:

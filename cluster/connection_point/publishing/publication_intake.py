@@ -90,7 +90,7 @@ class PublicationIntake:
         counters: Counters,
         recent: Recent,
         journal: Journal,
-        validity: RetainedService,
+        retained: RetainedService,
         forwarder: Forwarder,
         payloads: PayloadReader,
     ) -> None:
@@ -111,7 +111,7 @@ class PublicationIntake:
         self._settled_in = self._claimed_in = 0
         self._retransmissions = 0
         """How many recoveries have resent the unacknowledged publications."""
-        self._validity = validity
+        self._retained = retained
         self.credit = PublisherCredit(config, clock, table, counters)
         self.outcomes = OutcomeCounters(self._counters)
         self.acknowledged_us: deque[int] = deque(maxlen=TIMED_MAX)
@@ -181,7 +181,7 @@ class PublicationIntake:
                 has_no_credit = not split and credited > publications.credit_upto
             credited = first
         last = first + count - 1
-        self.credit.take(session, credited, count, size)
+        self.credit.charge(session, credited, count, size)
         publications.next_sequence = last + 1
         # Later layers have shortcuts for an MQTT message whose publisher has nothing else in flight. They may also
         # delay its acknowledgement, but only if the client has the credit to publish again meanwhile.
@@ -259,7 +259,7 @@ class PublicationIntake:
         assert session is not None, "a reading before the login"
         own, size = session.publications, len(payload)
         assert sequence == own.next_sequence, f"{session.client_id}: {sequence} where {own.next_sequence} was due"
-        self.credit.take(session, sequence, 1, size)
+        self.credit.charge(session, sequence, 1, size)
         own.next_sequence = sequence + 1
         if qos:
             own.awaited = sequence
@@ -349,7 +349,7 @@ class PublicationIntake:
         settled = publications.acknowledged if publications.is_mqtt else run.settled
         publications.recent_values = publications.recent_values or RecentValues()
         older = publications.recent_values.add(keys, run.first_sequence, run.count if is_whole else 1, settled)
-        not_kept = self._validity.keep(
+        not_kept = self._retained.keep(
             publisher_of(session.client_id),
             session.instance,
             frame.first_sequence,
@@ -367,14 +367,14 @@ class PublicationIntake:
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
         if keys:
-            publications.claimed_in = self._claimed_in = self._validity.replacing.last
+            publications.claimed_in = self._claimed_in = self._retained.replacing.last
             if not self._membership.recovering:  # else `send_unacknowledged` sends and tracks them
                 self._track(session, frame.first_sequence, len(payloads))
 
     def _track(self, session: Session, first: int, count: int) -> None:
         """Make searches for retained publications wait until these sequences have been delivered."""
         origin = publisher_of(session.client_id), session.instance
-        self._validity.in_flight.add(session.publications.key, origin, first, first + count - 1, self._validity.now_ms)
+        self._retained.in_flight.add(session.publications.key, origin, first, first + count - 1, self._retained.now_ms)
 
     def _start(self, session: Session, first: int) -> None:
         """Set the sequence with which a connection starts. Raises Refusal if the connection has already published."""
@@ -399,9 +399,9 @@ class PublicationIntake:
         if used != key and permits is not None:
             # The user may have published under the unprefixed key with an earlier role. Without a topic, the role
             # cannot show whose publication that is: every gateway may publish such readings.
-            self._validity.unpublish_key(NO_CONNECTION, 0, key, lambda one: permits(one) and _may_own(session, one))
+            self._retained.unpublish_key(NO_CONNECTION, 0, key, lambda one: permits(one) and _may_own(session, one))
         is_mqtt = session.publications.is_mqtt
-        self._validity.unpublish_key(connection, request, used, permits, is_mqtt=is_mqtt, by=session.client_id)
+        self._retained.unpublish_key(connection, request, used, permits, is_mqtt=is_mqtt, by=session.client_id)
 
     def acknowledge(self, message: Acknowledge) -> None:
         """Process an exit point's acknowledgements of publications.
@@ -425,8 +425,8 @@ class PublicationIntake:
                 if is_saved:
                     count_late()
                 else:
-                    self._validity.in_flight.delivered(client, upto)
-                    self._validity.when(self._settled_in, self._claimed_in, count_late)
+                    self._retained.in_flight.delivered(client, upto)
+                    self._retained.when(self._settled_in, self._claimed_in, count_late)
                 continue
             assert upto < (own.next_sequence or 0), f"{session.client_id}: {upto} is acknowledged but not published"
             count = upto - own.acknowledged
@@ -481,15 +481,15 @@ class PublicationIntake:
     def _defer(self, session: Session, entry: _Entry) -> None:
         """Apply an acknowledgement once the client's retained publications up to it are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
-        self._validity.in_flight.delivered(own.key, upto)
+        self._retained.in_flight.delivered(own.key, upto)
         if own.is_mqtt and upto + 1 == own.next_sequence:
             own.recent_values = None  # an idle device should cost no memory for it
-        batch = self._validity.settle(
+        batch = self._retained.settle(
             publisher_of(session.client_id), session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
         )
         own.settled_in = max(own.settled_in, batch)
         self._settled_in = max(self._settled_in, batch)
-        self._validity.when(own.settled_in, own.claimed_in, partial(self._saved, entry, self._retransmissions))
+        self._retained.when(own.settled_in, own.claimed_in, partial(self._saved, entry, self._retransmissions))
 
     def _saved(self, entry: _Entry, retransmissions: int) -> None:
         """Apply a deferred acknowledgement, unless a recovery has resent its publications meanwhile.

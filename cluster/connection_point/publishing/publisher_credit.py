@@ -93,7 +93,7 @@ class PublisherCredit:
         own.credit_upto = 0
         own.is_mqtt = session.connection is not None and self._table.connections[session.connection].is_mqtt
         own.earned_window = flow.publish_window if own.is_mqtt or session.is_condition else flow.publish_first_window
-        if not session.knows_folds:
+        if not session.supports_rules:
             own.earned_window = max(own.earned_window, OLD_SDK_WINDOW)
         own.budget = self._join_budget(session) if session.permission.user else None
         window = self.renew(session)
@@ -160,7 +160,7 @@ class PublisherCredit:
 
     # Accounting -------------------------------------------------------------------------------------------------
 
-    def take(self, session: Session, last: int, count: int, size: int) -> None:
+    def charge(self, session: Session, last: int, count: int, size: int) -> None:
         """Charge publications up to the sequence `last` to the client's credit. Raises Refusal if it is exceeded."""
         own = session.publications
         if last > own.credit_upto:
@@ -189,7 +189,7 @@ class PublisherCredit:
         own.standing = max(STANDING_LEAST, min(standing, self.best))
         if refused:
             now_ms = self._clock.now_ms
-            self._refused.take(refused, now_ms)
+            self._refused.spend(refused, now_ms)
             if own.budget is None:
                 own.budget = PublishingBudget(UNLIMITED, now_ms)
             own.budget.refuse(refused, now_ms)

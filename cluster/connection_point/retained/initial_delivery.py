@@ -19,7 +19,7 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.searches import PIECE
 from cluster.connection_point.retained.service import RetainedService
-from cluster.connection_point.rules.conditions.audience import addressed_valid
+from cluster.connection_point.rules.conditions.audience import addressed_retained
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -47,8 +47,8 @@ class InitialDelivery:
         counters: Counters,
         watermarks: Watermarks,
         journal: Journal,
-        validity: RetainedService,
-        folds: RuleRunner,
+        retained: RetainedService,
+        rule_runner: RuleRunner,
     ) -> None:
         self._limits = config.client_limits
         self._membership = membership
@@ -58,8 +58,8 @@ class InitialDelivery:
         self._watermarks = watermarks
         self._sweep = Sweep(self._table.sessions, FORGETTING_MS)
         self._journal = journal
-        self._validity = validity
-        self._folds = folds
+        self._retained = retained
+        self._rule_runner = rule_runner
 
     def look_about(self) -> None:
         """Set the connection points to search for retained publications: those in the current or next cluster view."""
@@ -67,22 +67,22 @@ class InitialDelivery:
         for view in (self._membership.view, self._membership.next):
             if view is not None:
                 slots.update(view.connection_points)
-        self._validity.view(slots)
+        self._retained.view(slots)
 
     def find(self) -> None:
         """Advance the searches for retained publications, wake sessions with results, and answer unpublish requests."""
-        self._validity.searches.step()
-        if self._validity.warning:
-            self._out.append(Log(self._validity.warning))
-            self._validity.warning = ""
-        if self._validity.searches.found:
-            found, self._validity.searches.found = self._validity.searches.found, set()
+        self._retained.searches.step()
+        if self._retained.warning:
+            self._out.append(Log(self._retained.warning))
+            self._retained.warning = ""
+        if self._retained.searches.found:
+            found, self._retained.searches.found = self._retained.searches.found, set()
             for number in sorted({number for number, _ in found}):
                 session = self._table.sessions.get(number)
                 if session is not None:
                     self._table.touched[number] = session
-        if self._validity.withdrawn:
-            withdrawn, self._validity.withdrawn = self._validity.withdrawn, []
+        if self._retained.withdrawn:
+            withdrawn, self._retained.withdrawn = self._retained.withdrawn, []
             for number, answer in withdrawn:
                 connection = self._table.connections.get(number)
                 if connection is not None and connection.session is not None:
@@ -93,26 +93,26 @@ class InitialDelivery:
         for initial in _being_served(session):
             if not session.outbox.flight.credit:
                 return
-            self._validity.searches.ask_more(number, initial)
+            self._retained.searches.ask_more(number, initial)
             while not initial.waits and (credit := session.outbox.flight.credit):
                 if self._give_some(session, initial, credit):
-                    self._validity.searches.forget(number, initial)
+                    self._retained.searches.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
                     if not initial.prune(self._watermarks.upto):
                         _end(session, initial.number)
                     break
-                self._validity.searches.ask_more(number, initial)
+                self._retained.searches.ask_more(number, initial)
 
     def _give_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained publications; return whether the subscription now has all of them."""
         given, passed = self._take(session, initial, min(credit, PIECE))
         self._note_settled((*given, *passed))
         if session.guard is not None:
-            given = session.guard.admitted_valid(given)
-        given = addressed_valid(session, initial.number, given)
+            given = session.guard.admitted_retained(given)
+        given = addressed_retained(session, initial.number, given)
         over = initial.over
-        if initial.number in session.folds:
-            self._folds.take_valid(session, initial.number, given, last=over)
+        if initial.number in session.rule_subscriptions:
+            self._rule_runner.take_retained(session, initial.number, given, last=over)
             given = []
         if given or over:
             self._out.write(session, frame_of(initial.number, given, last=over))
@@ -127,21 +127,21 @@ class InitialDelivery:
             is_served = self._queue_some(session, durable, initial)
             while (
                 not is_served
-                and durable.accepts_valid(initial.number)
-                and self._validity.searches.ask_more(number, initial)
+                and durable.accepts_retained(initial.number)
+                and self._retained.searches.ask_more(number, initial)
             ):
                 is_served = self._queue_some(session, durable, initial)
             if is_served:
-                self._validity.searches.forget(number, initial)
+                self._retained.searches.forget(number, initial)
                 durable.served(initial.number)
-                if initial.number in session.folds:
-                    self._folds.take_valid(session, initial.number, [], last=True)
+                if initial.number in session.rule_subscriptions:
+                    self._rule_runner.take_retained(session, initial.number, [], last=True)
                 if not initial.prune(self._came(session)):
                     _end(session, initial.number)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained publications; return whether the subscription now has all of them."""
-        while not initial.over and durable.accepts_valid(initial.number):
+        while not initial.over and durable.accepts_retained(initial.number):
             given, passed = self._take(session, initial, PIECE)
             if not given and not passed:
                 break
@@ -152,11 +152,11 @@ class InitialDelivery:
             for one in (*given, *passed):
                 if one.settled and not one.is_final:
                     durable.mark((one.publisher, one.instance), one.sequence)
-            given = addressed_valid(session, initial.number, given)
+            given = addressed_retained(session, initial.number, given)
             if session.guard is not None:
-                given = session.guard.admitted_valid(given)
-            if initial.number in session.folds:
-                self._folds.take_valid(session, initial.number, given, last=False)
+                given = session.guard.admitted_retained(given)
+            if initial.number in session.rule_subscriptions:
+                self._rule_runner.take_retained(session, initial.number, given, last=False)
                 given = []
             durable.give(initial.number, given)
             self._counters["valid_given"] += len(given)
@@ -166,7 +166,7 @@ class InitialDelivery:
         self, session: Session, initial: Initial, most: int
     ) -> tuple[list[RetainedPublication], list[RetainedPublication]]:
         def takes_original(message: bytes) -> bool:
-            is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.folds
+            is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.rule_subscriptions
             return is_plain and session.permission.admits(message)
 
         limits = self._limits
@@ -204,7 +204,7 @@ class InitialDelivery:
     def forget(self, session: Session, number: int) -> None:
         """Cancel the searches for retained publications of a session whose connection has closed."""
         for initial in session.subscriptions.serving.values():
-            self._validity.searches.forget(number, initial)
+            self._retained.searches.forget(number, initial)
 
 
 def _end(session: Session, number: int) -> None:
@@ -236,5 +236,5 @@ def _wanted(session: Session, initial: Initial) -> Callable[[RetainedPublication
     return (
         None
         if filters is None or initial.number not in filters.by_number
-        else partial(filters.takes_valid, initial.number)
+        else partial(filters.takes_retained, initial.number)
     )

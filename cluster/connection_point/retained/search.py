@@ -68,16 +68,16 @@ class RetainedSearch:
         selecting = self._select(store, now_ms) if self._sets is None else 0
         count = 0
         self.waits = False
-        for key, valid in store.entries(self._candidates(store), now_ms):
+        for key, entry in store.entries(self._candidates(store), now_ms):
             if count >= looks or self.full:
                 break
-            if not valid.decided:
+            if not entry.decided:
                 self.waits = True
                 break
             count += 1
             self._looks_left -= 1
             self.after = key
-            attributes = attributes_of(valid.payload)
+            attributes = attributes_of(entry.payload)
             if READINGS in attributes:
                 readings = readings_in(attributes)
                 count += len(readings)
@@ -85,8 +85,8 @@ class RetainedSearch:
             else:
                 is_match = normal_matches(self._form, attributes)
             if is_match:
-                self.found.append(outward(key, valid, now_ms))
-                self._bytes_left -= len(valid.payload) + len(key[0]) + 24
+                self.found.append(outward(key, entry, now_ms))
+                self._bytes_left -= len(entry.payload) + len(key[0]) + 24
         else:
             self.ended = True
         return max(count, 1) * self.cost + selecting

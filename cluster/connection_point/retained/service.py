@@ -384,19 +384,19 @@ class RetainedService:
                         del self._withdrawals[query]
                         self._answered(withdrawal)
             case TakeRetained():
-                self._take(sender, content, leaving=leaving)
+                self._adopt(sender, content, leaving=leaving)
             case TakenRetained():
                 self.handover.taken(sender, content)
             case FindKeys() | FoundKeys() | ReplaceRetained() | ReplacedRetained():
                 self.replacing.received(sender, content)
 
-    def _take(self, sender: int, question: TakeRetained, *, leaving: bool) -> None:
+    def _adopt(self, sender: int, question: TakeRetained, *, leaving: bool) -> None:
         """Store a departing peer's publications, and acknowledge them once their versions are checked and on disk."""
         keys: dict[str, Key] = {}
         for one in () if leaving else question.publications:
             place, kept = inward(one, self.now_ms)
             if not kept.key:
-                self.store.take(place, kept)
+                self.store.adopt(place, kept)
             elif self.store.take_undecided(place, kept):
                 keys[kept.key] = place
         claim = self.replacing.claim(keys, source=sender) if keys else self._peers.last_number

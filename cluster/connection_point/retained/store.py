@@ -101,7 +101,7 @@ class RetainedStore:
     def __init__(self, settings: ValidSettings, write: Callable[[OfRetained], None]) -> None:
         self._settings = settings
         self._write = write
-        self._valid: SortedDict[Key, RetainedEntry] = SortedDict()
+        self._entries: SortedDict[Key, RetainedEntry] = SortedDict()
         self._expiring: SortedList[tuple[int, Key]] = SortedList()
         self._withdrawn: OrderedDict[Key, None] = OrderedDict()
         self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
@@ -125,10 +125,10 @@ class RetainedStore:
         """
 
     def __len__(self) -> int:
-        return len(self._valid)
+        return len(self._entries)
 
     def __contains__(self, key: Key) -> bool:
-        return key in self._valid
+        return key in self._entries
 
     @property
     def bytes(self) -> int:
@@ -155,7 +155,7 @@ class RetainedStore:
             yield f"valid.publications:{kind}", self.count_of(sharer), self._settings.publications // 4
             yield f"valid.bytes:{kind}", self._usage.bytes_by_user[sharer], self._settings.bytes // 4
 
-    def add(self, key: Key, valid: RetainedEntry, user_most: int | None = None, login: str = "") -> str | None:
+    def add(self, key: Key, entry: RetainedEntry, user_most: int | None = None, login: str = "") -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
 
         A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
@@ -164,16 +164,16 @@ class RetainedStore:
             user_most: The maximum number of valid publications for the publisher's user.
             login: The publisher's user, or "" if it has none and thus no share of its own.
         """
-        if key in self._valid or key in self._withdrawn:
+        if key in self._entries or key in self._withdrawn:
             return None
-        settings, usage, user = self._settings, self._usage, _sharer(key, valid)
+        settings, usage, user = self._settings, self._usage, _sharer(key, entry)
         # `kind` is set if the publisher is the cluster itself, which retains the results of its rules.
         kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
         sharer = user if login or kind else ""
         # A client's key may be in use at another connection point, which is not known yet. Such a publication is
         # admitted into the reserve, and `shortage` checks it again when the peers have replied.
-        holder = self._holders.get(valid.key)
-        times = RESERVE if holder is not None or (valid.key and not kind) else 1
+        holder = self._holders.get(entry.key)
+        times = RESERVE if holder is not None or (entry.key and not kind) else 1
         # Each limit applies only if the publication can raise what it counts. Replacing one's own publication leaves
         # the user's count unchanged, replacing any leaves the total count unchanged, and only a larger one adds bytes.
         is_own = holder is not None and sharer_of(holder[0]) == user
@@ -185,10 +185,10 @@ class RetainedStore:
                 if fill >= 1:
                     reason = reason or f"the results of {kind} take a quarter of {setting}"
             reason = reason or usage.count_shortage(settings, sharer, times)
-        if holder is None or valid.size > self._valid[holder].size:
-            reason = reason or usage.byte_shortage(settings, sharer, valid.size, times)
+        if holder is None or entry.size > self._entries[holder].size:
+            reason = reason or usage.byte_shortage(settings, sharer, entry.size, times)
         if reason is None:
-            self._put(key, valid)
+            self._put(key, entry)
         else:
             self.refused += 1
         return reason
@@ -199,53 +199,53 @@ class RetainedStore:
         Args:
             replaced: The publications that are retained under its key, at any connection point.
         """
-        settings, usage, user = self._settings, self._decided_usage, _sharer(key, self._valid[key])
+        settings, usage, user = self._settings, self._decided_usage, _sharer(key, self._entries[key])
         is_own = any(sharer_of(one.publisher) == user for one in replaced)
         reason = None if is_own else usage.user_shortage(user, user_most)
         if replaced or reason is not None:
             return reason
-        size, sharer = self._valid[key].size, user if login or key[0].startswith(PUBLISHER_PREFIX) else ""
+        size, sharer = self._entries[key].size, user if login or key[0].startswith(PUBLISHER_PREFIX) else ""
         reason = usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
         if reason is not None:
             self.refused += 1
         return reason
 
-    def take(self, key: Key, valid: RetainedEntry) -> None:
+    def adopt(self, key: Key, entry: RetainedEntry) -> None:
         """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
-        held = self._valid.get(key)
+        held = self._entries.get(key)
         if held is not None:
-            held.settled = held.settled or valid.settled
+            held.settled = held.settled or entry.settled
             self._save(key, held)
         elif key not in self._withdrawn:
-            self._put(key, valid)
-            self._save(key, valid)
+            self._put(key, entry)
+            self._save(key, entry)
 
-    def take_undecided(self, key: Key, valid: RetainedEntry) -> bool:
+    def take_undecided(self, key: Key, entry: RetainedEntry) -> bool:
         """Store a publication handed over by a departing peer, and return whether it is new here.
 
         This is for publications with a key. A new one stays undecided until its version has been checked.
         """
-        if key in self._valid or key in self._withdrawn:
+        if key in self._entries or key in self._withdrawn:
             return False
-        valid.decided = False
-        self._put(key, valid)
+        entry.decided = False
+        self._put(key, entry)
         return True
 
-    def _save(self, key: Key, valid: RetainedEntry) -> None:
-        if not valid.saved and valid.decided:
-            valid.saved = True
-            if valid.older:
-                self.unnoted[key] = valid
+    def _save(self, key: Key, entry: RetainedEntry) -> None:
+        if not entry.saved and entry.decided:
+            entry.saved = True
+            if entry.older:
+                self.unnoted[key] = entry
             self._write(
                 SaveRetained(
-                    *key, valid.time_us, valid.until_us, valid.settled, valid.payload, valid.key, valid.version
+                    *key, entry.time_us, entry.until_us, entry.settled, entry.payload, entry.key, entry.version
                 )
             )
 
     def gather(self) -> tuple[list[Write], None]:
         """Return the notes for a batch of the journal. Most values of a busy key are replaced before they need one."""
         unnoted, self.unnoted = self.unnoted, {}
-        return [save_note(key, OlderValues(valid.before(key[2]))) for key, valid in unnoted.items()], None
+        return [save_note(key, OlderValues(entry.before(key[2]))) for key, entry in unnoted.items()], None
 
     def on_disk(self, receipt: None) -> None:
         """Do nothing, because a note is in the same batch as its publication."""
@@ -258,7 +258,7 @@ class RetainedStore:
         """Load the persisted publications and tombstones. `now_us` is wall-clock time, and `now_ms` is Tick time."""
         for publisher, instance, sequence in recovered.withdrawals:
             self._withdrawn[publisher, instance, sequence] = None
-        for row in filterfalse(is_note, recovered.valid):
+        for row in filterfalse(is_note, recovered.retained):
             publisher, instance, sequence, time_us, until_us, settled, payload, name, version = row
             key = (publisher, instance, sequence)
             expires_ms = None
@@ -270,8 +270,8 @@ class RetainedStore:
                 expires_ms = now_ms + -(-left_us // 1000)
             self._put(key, RetainedEntry(time_us, until_us, expires_ms, settled, payload, True, name, version))
         for key, note in stored_notes(recovered, OlderValues).items():
-            if key in self._valid:
-                self._valid[key].older = note.sequences
+            if key in self._entries:
+                self._entries[key].older = note.sequences
             else:
                 self._remove_note(key)
 
@@ -282,61 +282,61 @@ class RetainedStore:
         """
         self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
         for expires_ms, key in self._expiring:
-            self._valid[key].expires_ms = expires_ms
+            self._entries[key].expires_ms = expires_ms
 
-    def _put(self, key: Key, valid: RetainedEntry) -> None:
-        self._valid[key] = valid
-        self.index.add(key, attributes_of(valid.payload))
-        self._count(key, valid, 1)
-        if valid.expires_ms is not None:
-            self._expiring.add((valid.expires_ms, key))
-        if not valid.decided:
-            self._undecided.setdefault(valid.key, {})[key] = None
-        elif valid.key:
-            self._holders[valid.key] = key
+    def _put(self, key: Key, entry: RetainedEntry) -> None:
+        self._entries[key] = entry
+        self.index.add(key, attributes_of(entry.payload))
+        self._count(key, entry, 1)
+        if entry.expires_ms is not None:
+            self._expiring.add((entry.expires_ms, key))
+        if not entry.decided:
+            self._undecided.setdefault(entry.key, {})[key] = None
+        elif entry.key:
+            self._holders[entry.key] = key
 
-    def _count(self, key: Key, valid: RetainedEntry, step: int) -> None:
-        user, size = _sharer(key, valid), valid.size
+    def _count(self, key: Key, entry: RetainedEntry, step: int) -> None:
+        user, size = _sharer(key, entry), entry.size
         self._usage.change(user, size, step)
-        if valid.decided:
+        if entry.decided:
             self._decided_usage.change(user, size, step)
 
     def remove(self, key: Key) -> bool:
         """Remove a publication from memory and disk; return whether it existed."""
-        valid = self._valid.pop(key, None)
-        if valid is None:
+        entry = self._entries.pop(key, None)
+        if entry is None:
             return False
-        self.index.remove(key, attributes_of(valid.payload))
-        self._count(key, valid, -1)
-        if valid.expires_ms is not None:
-            self._expiring.remove((valid.expires_ms, key))
-        if not valid.decided:
-            self._decided(key, valid)
-        elif valid.key and self._holders.get(valid.key) == key:
-            del self._holders[valid.key]
-        self._unsave(key, valid)
+        self.index.remove(key, attributes_of(entry.payload))
+        self._count(key, entry, -1)
+        if entry.expires_ms is not None:
+            self._expiring.remove((entry.expires_ms, key))
+        if not entry.decided:
+            self._decided(key, entry)
+        elif entry.key and self._holders.get(entry.key) == key:
+            del self._holders[entry.key]
+        self._unsave(key, entry)
         return True
 
     # Replacing keys ---------------------------------------------------------------------------------------------------
 
-    def _decided(self, key: Key, valid: RetainedEntry) -> None:
-        undecided = self._undecided[valid.key]
+    def _decided(self, key: Key, entry: RetainedEntry) -> None:
+        undecided = self._undecided[entry.key]
         del undecided[key]
         if not undecided:
-            del self._undecided[valid.key]
+            del self._undecided[entry.key]
         self.decisions += 1
 
     def decide(self, key: Key, version: int) -> None:
         """Assign a version to a publication, persist it, and remove the local publication that it replaces."""
-        valid = self._valid[key]
-        if not valid.decided:
-            self._decided(key, valid)
-            valid.decided = True
-            self._decided_usage.change(_sharer(key, valid), valid.size, 1)
-        self.forget(valid.key, version, key)
-        valid.version, valid.saved = version, False
-        self._holders[valid.key] = key
-        self._save(key, valid)
+        entry = self._entries[key]
+        if not entry.decided:
+            self._decided(key, entry)
+            entry.decided = True
+            self._decided_usage.change(_sharer(key, entry), entry.size, 1)
+        self.forget(entry.key, version, key)
+        entry.version, entry.saved = version, False
+        self._holders[entry.key] = key
+        self._save(key, entry)
 
     def forget(self, name: str, version: int, by: Key) -> None:
         """Remove a key's retained publications that a newer publication supersedes.
@@ -344,13 +344,13 @@ class RetainedStore:
         `name` is the key. `by` and `version` are the id and the version of the newer publication.
         """
         holder = self._holders.get(name)
-        if holder is not None and holder != by and self._valid[holder].version < version:
+        if holder is not None and holder != by and self._entries[holder].version < version:
             self.remove(holder)
         for key in list(self._undecided.get(name, ())):
             if key[:2] == by[:2] and key[2] < by[2]:
                 self.remove(key)
                 self.followed.add(key)
-            elif 0 < self._valid[key].version < version:  # it is being handed over
+            elif 0 < self._entries[key].version < version:  # it is being handed over
                 self.remove(key)
 
     def is_followed(self, name: str, key: Key) -> bool:
@@ -359,37 +359,37 @@ class RetainedStore:
         return any(other is not None and other[:2] == key[:2] and other[2] > key[2] for other in others)
 
     def is_undecided(self, key: Key) -> bool:
-        valid = self._valid.get(key)
-        return valid is not None and not valid.decided
+        entry = self._entries.get(key)
+        return entry is not None and not entry.decided
 
     def version(self, key: Key) -> int:
         """Return a publication's version, or 0 if it has none or is not stored."""
-        valid = self._valid.get(key)
-        return 0 if valid is None else valid.version
+        entry = self._entries.get(key)
+        return 0 if entry is None else entry.version
 
     def holder(self, name: str) -> KeyHolder | None:
         """Return the current retained publication under the key `name`, ignoring any that await a version."""
         key = self._holders.get(name)
         if key is None:
             return None
-        valid = self._valid[key]
-        return KeyHolder(valid.version, *key, valid.payload)
+        entry = self._entries[key]
+        return KeyHolder(entry.version, *key, entry.payload)
 
     def holders(self) -> list[tuple[str, Key, int]]:
         """Return (key, publication id, version) for the current retained publication under every key."""
-        return [(name, key, self._valid[key].version) for name, key in self._holders.items()]
+        return [(name, key, self._entries[key].version) for name, key in self._holders.items()]
 
     def handed_over(self, key: Key) -> None:
         """Delete a publication from disk once another connection point has persisted it. It stays in memory."""
-        valid = self._valid.get(key)
-        if valid is not None:
-            self._unsave(key, valid)
+        entry = self._entries.get(key)
+        if entry is not None:
+            self._unsave(key, entry)
 
-    def _unsave(self, key: Key, valid: RetainedEntry) -> None:
-        if valid.saved:
-            valid.saved = False
+    def _unsave(self, key: Key, entry: RetainedEntry) -> None:
+        if entry.saved:
+            entry.saved = False
             self._write(RemoveRetained(*key))
-            if valid.older:
+            if entry.older:
                 self._remove_note(key)
 
     def withdraw(
@@ -406,11 +406,11 @@ class RetainedStore:
         """
         if instances is None:
             known = self._instances(publisher)
-            instances = [instance for instance in known if (publisher, instance, sequence) in self._valid]
+            instances = [instance for instance in known if (publisher, instance, sequence) in self._entries]
         for instance in instances:
             key = (publisher, instance, sequence)
-            if on_removed is not None and key in self._valid:
-                on_removed(key, self._valid[key])
+            if on_removed is not None and key in self._entries:
+                on_removed(key, self._entries[key])
             self.remove(key)
             self._withdrawn[key] = None
             self._withdrawn.move_to_end(key)
@@ -425,7 +425,7 @@ class RetainedStore:
         known: list[int] = []
         after: Key = (publisher, -1, 0)
         while True:
-            following: Key | None = next(self._valid.irange(after), None)
+            following: Key | None = next(self._entries.irange(after), None)
             if following is None or following[0] != publisher:
                 return known
             known.append(following[1])
@@ -434,44 +434,46 @@ class RetainedStore:
     def origins(self, prefix: str) -> list[tuple[str, int]]:
         """Return (publisher, instance) for all publishers whose name starts with the prefix."""
         found: list[tuple[str, int]] = []
-        following: Key | None = next(self._valid.irange((prefix, -1, 0)), None)
+        following: Key | None = next(self._entries.irange((prefix, -1, 0)), None)
         while following is not None and following[0].startswith(prefix):
             found.append(following[:2])
-            following = next(self._valid.irange((following[0], following[1] + 1, -1)), None)
+            following = next(self._entries.irange((following[0], following[1] + 1, -1)), None)
         return found
 
     def of_instance(self, publisher: str, instance: int) -> list[RetainedEntry]:
         """Return the publications of one publisher instance, oldest first."""
-        return [self._valid[key] for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))]
+        return [
+            self._entries[key] for key in self._entries.irange((publisher, instance, 0), (publisher, instance + 1, -1))
+        ]
 
     def remove_all(self, publisher: str, instance: int) -> None:
         """Remove all publications of one publisher instance."""
-        for key in list(self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))):
+        for key in list(self._entries.irange((publisher, instance, 0), (publisher, instance + 1, -1))):
             self.remove(key)
 
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
         """Mark a range of sequences as fully delivered and persist them; return whether any of them is stored."""
         kept = False
-        for key in self._valid.irange((publisher, instance, first), (publisher, instance, last)):
+        for key in self._entries.irange((publisher, instance, first), (publisher, instance, last)):
             kept = True
-            valid = self._valid[key]
-            if valid.older:
-                valid.older = ()
+            entry = self._entries[key]
+            if entry.older:
+                entry.older = ()
                 self._remove_note(key)
-            if valid.key and not valid.settled:
-                valid.saved = False  # the record written when it was decided must be updated
-            valid.settled = True
-            self._save(key, valid)
+            if entry.key and not entry.settled:
+                entry.saved = False  # the record written when it was decided must be updated
+            entry.settled = True
+            self._save(key, entry)
         return kept
 
     def finish(self, publisher: str, instance: int) -> None:
         """Mark the publications of a finished publisher instance, none of which can still be in flight."""
-        for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1)):
-            valid = self._valid[key]
+        for key in self._entries.irange((publisher, instance, 0), (publisher, instance + 1, -1)):
+            entry = self._entries[key]
             # It is unsettled if the acknowledgement arrived after the publisher had disconnected.
-            if valid.saved and not valid.settled:  # one that was handed over must not return to the disk
+            if entry.saved and not entry.settled:  # one that was handed over must not return to the disk
                 self.settle(publisher, instance, key[2], key[2])
-            valid.settled = valid.is_final = True
+            entry.settled = entry.is_final = True
 
     def expire(self, now_ms: int) -> int:
         """Remove up to EXPIRED_AT_ONCE expired publications; return how many were removed."""
@@ -483,15 +485,15 @@ class RetainedStore:
 
     def keys_after(self, after: Key | None) -> Iterator[Key]:
         """Return the ids of the stored publications after `after`, in order. Do not modify the store meanwhile."""
-        keys: Iterator[Key] = self._valid.irange(after, inclusive=(False, False))
+        keys: Iterator[Key] = self._entries.irange(after, inclusive=(False, False))
         return keys
 
     def entries(self, keys: Iterable[Key] | None, now_ms: int) -> Iterator[tuple[Key, RetainedEntry]]:
         """Yield the unexpired publications with these ids, or all in order if `keys` is None."""
-        for key in self._valid if keys is None else keys:
-            valid = self._valid.get(key)
-            if valid is not None and (valid.expires_ms is None or valid.expires_ms > now_ms):
-                yield key, valid
+        for key in self._entries if keys is None else keys:
+            entry = self._entries.get(key)
+            if entry is not None and (entry.expires_ms is None or entry.expires_ms > now_ms):
+                yield key, entry
 
     def build_index(self, most: int) -> None:
         """Add up to `most` more publications to the attribute index that is being built, if there is one."""
@@ -500,48 +502,48 @@ class RetainedStore:
             return
         keys = list(islice(self.keys_after(building.built_upto), most))
         for key in keys:
-            building.add(key, attributes_of(self._valid[key].payload))
+            building.add(key, attributes_of(self._entries[key].payload))
             building.built_upto = key
         if len(keys) < most:
             building.is_complete, self.index.building = True, None
 
     def check(self) -> None:
         """Assert the store's invariants. This is slow and meant for tests."""
-        assert self.bytes == sum(valid.size for valid in self._valid.values())
-        expiring = [(valid.expires_ms, key) for key, valid in self._valid.items() if valid.expires_ms is not None]
+        assert self.bytes == sum(entry.size for entry in self._entries.values())
+        expiring = [(entry.expires_ms, key) for key, entry in self._entries.items() if entry.expires_ms is not None]
         assert sorted(expiring) == list(self._expiring)
-        self.index.check({key: attributes_of(valid.payload) for key, valid in self._valid.items()})
+        self.index.check({key: attributes_of(entry.payload) for key, entry in self._entries.items()})
         assert len(self._withdrawn) <= WITHDRAWALS_REMEMBERED
-        assert self._usage.by_user == Counter(_sharer(*one) for one in self._valid.items())
-        assert self._decided_usage.bytes == sum(valid.size for valid in self._valid.values() if valid.decided)
-        assert not any(key in self._withdrawn for key in self._valid)
-        named = {key: valid for key, valid in self._valid.items() if valid.key}
-        assert self._holders == {valid.key: key for key, valid in named.items() if valid.decided}
+        assert self._usage.by_user == Counter(_sharer(*one) for one in self._entries.items())
+        assert self._decided_usage.bytes == sum(entry.size for entry in self._entries.values() if entry.decided)
+        assert not any(key in self._withdrawn for key in self._entries)
+        named = {key: entry for key, entry in self._entries.items() if entry.key}
+        assert self._holders == {entry.key: key for key, entry in named.items() if entry.decided}
         assert {key for keys in self._undecided.values() for key in keys} == {
-            key for key, valid in named.items() if not valid.decided
+            key for key, entry in named.items() if not entry.decided
         }
 
 
-def _sharer(key: Key, valid: RetainedEntry) -> str:
+def _sharer(key: Key, entry: RetainedEntry) -> str:
     """Return whose share a publication takes. The NGSI server names the user for whom it has stored one."""
     if key[0] == SERVER_CLIENT_ID:
-        return f"{SERVER_CLIENT_ID}/{attributes_of(valid.payload).get(NGSI_USER, '')}"
+        return f"{SERVER_CLIENT_ID}/{attributes_of(entry.payload).get(NGSI_USER, '')}"
     return sharer_of(key[0])
 
 
-def outward(key: Key, valid: RetainedEntry, now_ms: int) -> RetainedPublication:
+def outward(key: Key, entry: RetainedEntry, now_ms: int) -> RetainedPublication:
     """Convert a stored publication to the form sent between connection points."""
-    left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
-    times = valid.time_us, valid.until_us, left_ms
+    left_ms = None if entry.expires_ms is None else max(entry.expires_ms - now_ms, 0)
+    times = entry.time_us, entry.until_us, left_ms
     return RetainedPublication(
         *key,
         *times,
-        valid.settled,
-        valid.payload,
-        valid.key,
-        valid.version,
-        valid.is_final,
-        valid.before(key[2]) if valid.older else [],
+        entry.settled,
+        entry.payload,
+        entry.key,
+        entry.version,
+        entry.is_final,
+        entry.before(key[2]) if entry.older else [],
     )
 
 

@@ -1,4 +1,4 @@
-"""Asks gateways and links how far they have delivered, for the timers that wait for that (`cluster/rules/forwarded.py`).
+"""Asks gateways and links how far they have delivered, for the timers that wait (`cluster/rules/forwarded.py`).
 
     the rule's connection point  -- FindProgress -->  all connection points  -- AskProgress -->  the forwarder
     all connection points        <-- FoundProgress --  its connection point  <-- Progress -----  once it has caught up
@@ -54,7 +54,11 @@ class Forwarders:
     def tick(self) -> None:
         if not self.waiting or self._clock.now_ms < self._ask_ms:
             return
-        awaited = {one: one.fold.awaited for one in self.waiting if one.fold is not None and one.fold.awaited}
+        awaited = {
+            one: one.running_rule.awaited
+            for one in self.waiting
+            if one.running_rule is not None and one.running_rule.awaited
+        }
         self.waiting = dict.fromkeys(awaited)
         if awaited:
             self._ask_ms = self._clock.now_ms + ASK_MS
@@ -62,9 +66,9 @@ class Forwarders:
 
     def received(self, message: FindProgress | FoundProgress) -> None:
         if isinstance(message, FoundProgress):
-            for folded in list(self.waiting):
-                if folded.fold is not None and message.publisher in folded.fold.awaited:
-                    self._confirm(folded, message)
+            for subscription in list(self.waiting):
+                if subscription.running_rule is not None and message.publisher in subscription.running_rule.awaited:
+                    self._confirm(subscription, message)
             return
         for publisher in message.publishers:
             session = self._table.by_client_id.get(publisher)

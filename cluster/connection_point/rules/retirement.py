@@ -19,29 +19,29 @@ from cluster.wire.results import PUBLISHER_PREFIX, publisher_of
 class Retirement:
     """Handles the requests to retire a device. Each reply waits until the change is on disk."""
 
-    def __init__(self, clock: Clock, out: Output, journal: Journal, folds: RuleRunner) -> None:
+    def __init__(self, clock: Clock, out: Output, journal: Journal, rule_runner: RuleRunner) -> None:
         self._clock = clock
         self._out = out
         self._journal = journal
-        self._folds = folds
+        self._rule_runner = rule_runner
 
     def retire_for_client(self, session: Session, frame: Define, number: int) -> int:
         """Handle a client's request to delete a device's state from one of its rules.
 
         Return the estimated CPU time in microseconds.
         """
-        folded = session.folds.get(number)
+        subscription = session.rule_subscriptions.get(number)
         try:
             check_device(frame.device)
-            if folded is None or folded.fold is None:
+            if subscription is None or subscription.running_rule is None:
                 raise RefusedError(f"subscription {number} has no rule", code="no_rule")
-            if is_migrating(folded):
+            if is_migrating(subscription):
                 raise RefusedError("the rule is moving to another connection point: try again", code="busy")
         except RefusedError as error:
             self._out.write(session, Refused(frame.request, error.code, error.reason, None, None))
             return ROW_US
-        cost = ROW_US * (1 + len(folded.fold.rows))
-        self._out.write_when_stored(session, Defined(frame.request, [], int(self._retire(folded, frame.device))))
+        cost = ROW_US * (1 + len(subscription.running_rule.rows))
+        self._out.write_when_stored(session, Defined(frame.request, [], int(self._retire(subscription, frame.device))))
         return cost
 
     def retire_for_coordinator(self, request: RetireDevice) -> None:
@@ -52,24 +52,26 @@ class Retirement:
         client_id = PUBLISHER_PREFIX + request.condition
         affected = [
             one
-            for one in self._folds.running()
+            for one in self._rule_runner.running()
             if not request.condition or publisher_of(one.session.client_id) == client_id
         ]
         had = [one for one in affected if not is_migrating(one) and self._retire(one, request.device)]
         divided = [
-            publisher_of(one.session.client_id) for one in had if one.fold is not None and one.fold.buckets is not None
+            publisher_of(one.session.client_id)
+            for one in had
+            if one.running_rule is not None and one.running_rule.buckets is not None
         ]
         is_complete = not any(map(is_migrating, affected))
         reply = DeviceRetired(request.number, len(had) - len(divided), is_complete, tuple(divided))
         self._journal.close_gate()
         self._out.append(Send(COORDINATOR_PEER, reply))
 
-    def _retire(self, folded: RuleSubscription[Session], device: Device) -> bool:
+    def _retire(self, subscription: RuleSubscription[Session], device: Device) -> bool:
         """Delete a device's state in a running rule, queue the results, and return whether the rule had such state."""
-        assert folded.fold is not None, "the rule is running"
-        results = folded.fold.retire(device, self._clock.time_us)
+        assert subscription.running_rule is not None, "the rule is running"
+        results = subscription.running_rule.retire(device, self._clock.time_us)
         if results:
-            self._folds.store.changed(folded)
-            self._folds.schedule(folded)
-            self._folds.push(folded.session, folded.number, results)
+            self._rule_runner.store.changed(subscription)
+            self._rule_runner.schedule(subscription)
+            self._rule_runner.push(subscription.session, subscription.number, results)
         return bool(results)

@@ -30,16 +30,16 @@ class RuleBudgets:
 
     def check(self, session: Session, number: int, query: ParsedRule) -> None:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
-        if not session.knows_folds:
+        if not session.supports_rules:
             raise FilterError("this client is too old for rules ('then ...')")
         budget, _ = self._budgets.get(session.key) or self._new_budgets(session)
-        if number not in session.folds and (not budget.has_capacity or budget.fill >= 1):
+        if number not in session.rule_subscriptions and (not budget.has_capacity or budget.fill >= 1):
             budget.record_refusal()
             raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
-        former = session.folds.get(number)
+        former = session.rule_subscriptions.get(number)
         if (former is None or former.query != query) and (expected := len(query.expected_keys())):
             needed = expected * (ROW_SIZE if query.at is None else ROW_SIZE + CLOCK_SIZE)
-            freed = 0 if former is None or former.fold is None else former.fold.size
+            freed = 0 if former is None or former.running_rule is None else former.running_rule.size
             if budget.fill_with(needed - freed) > 1:
                 budget.record_refusal()
                 reason = f"the keys of 'expect' do not fit in the memory limit for rule state ({BYTES_SETTING})"

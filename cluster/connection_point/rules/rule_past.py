@@ -18,9 +18,9 @@ from cluster.wire.columns import UINT32, UINT64
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-def take_past(folds: RuleRunner, session: Session, replay: Replay, chunk: Chunk) -> None:
+def take_past(rule_runner: RuleRunner, session: Session, replay: Replay, chunk: Chunk) -> None:
     """Feed notifications to the rule of a subscription with `since`. The rule's clock follows their times."""
-    folded = session.folds[replay.number]
+    subscription = session.rule_subscriptions[replay.number]
     results: list[RuleResult] = []
     for run, sequence, payload in zip(
         columns.unpack(UINT32, chunk.run),
@@ -30,32 +30,32 @@ def take_past(folds: RuleRunner, session: Session, replay: Replay, chunk: Chunk)
     ):
         publisher, instance, time_us = chunk.runs[run]
         if replay.outages:
-            results += _pass_outages(folds, folded, replay, time_us)
-        results += _advance_past(folds, folded, replay, time_us - folds.grace_us)
+            results += _pass_outages(rule_runner, subscription, replay, time_us)
+        results += _advance_past(rule_runner, subscription, replay, time_us - rule_runner.grace_us)
         arrival = RuleInput(publisher, instance, sequence, time_us, payload)
-        results += folds.feed(folded, arrival, _attributes.decode(payload), is_retained=True)
-    _push_past(folds, folded, replay, results)
+        results += rule_runner.feed(subscription, arrival, _attributes.decode(payload), is_retained=True)
+    _push_past(rule_runner, subscription, replay, results)
 
 
-def reach_cut(folds: RuleRunner, session: Session, replay: Replay, time_us: int, *, is_over: bool) -> None:
+def reach_cut(rule_runner: RuleRunner, session: Session, replay: Replay, time_us: int, *, is_over: bool) -> None:
     """Advance the rule, if any, of a subscription that has received everything up to this time.
 
     At the end of its past, a rule with `warm` emits its state.
     """
-    folded = session.folds.get(replay.number)
-    if folded is None or folded.fold is None:
+    subscription = session.rule_subscriptions.get(replay.number)
+    if subscription is None or subscription.running_rule is None:
         return
-    results = _pass_outages(folds, folded, replay, time_us)
-    results += _advance_past(folds, folded, replay, time_us - folds.grace_us)
+    results = _pass_outages(rule_runner, subscription, replay, time_us)
+    results += _advance_past(rule_runner, subscription, replay, time_us - rule_runner.grace_us)
     if is_over:
-        results += folded.fold.finish(time_us)
-    _push_past(folds, folded, replay, results)
-    if replay.past.is_warm and not replay.cursor.is_caught_up and (state := folded.fold.current()):
-        folds.push(session, replay.number, state, initial=True)
+        results += subscription.running_rule.finish(time_us)
+    _push_past(rule_runner, subscription, replay, results)
+    if replay.past.is_warm and not replay.cursor.is_caught_up and (state := subscription.running_rule.current()):
+        rule_runner.push(session, replay.number, state, initial=True)
 
 
 def _pass_outages(
-    folds: RuleRunner, folded: RuleSubscription[Session], replay: Replay, time_us: int
+    rule_runner: RuleRunner, subscription: RuleSubscription[Session], replay: Replay, time_us: int
 ) -> list[RuleResult]:
     """Discount the cluster's downtime before `time_us`, as a rule did that was running then.
 
@@ -63,36 +63,40 @@ def _pass_outages(
     """
     results: list[RuleResult] = []
     passed_us = 0
-    while folded.fold is not None and replay.outages and (end_us := next(iter(replay.outages))) <= time_us:
+    while (
+        subscription.running_rule is not None and replay.outages and (end_us := next(iter(replay.outages))) <= time_us
+    ):
         begin_us, passed_us = max(replay.outages.pop(end_us), passed_us), end_us
-        results += _advance_past(folds, folded, replay, begin_us)
-        folded.fold.pause(begin_us, end_us, min(end_us - begin_us, folds.reconnect_us))
-        if folded.recorder is not None:
-            folded.recorder.drop_steps()
+        results += _advance_past(rule_runner, subscription, replay, begin_us)
+        subscription.running_rule.pause(begin_us, end_us, min(end_us - begin_us, rule_runner.reconnect_us))
+        if subscription.recorder is not None:
+            subscription.recorder.drop_steps()
     return results
 
 
 def _advance_past(
-    folds: RuleRunner, folded: RuleSubscription[Session], replay: Replay, clock_us: int
+    rule_runner: RuleRunner, subscription: RuleSubscription[Session], replay: Replay, clock_us: int
 ) -> list[RuleResult]:
     if replay.cursor.is_caught_up:
-        clock_us = min(clock_us, folds.clock_us)  # the rules' clock waits for retransmissions after a recovery
-    if folded.fold is None or folded.fold.due_us > clock_us:
+        clock_us = min(clock_us, rule_runner.clock_us)  # the rules' clock waits for retransmissions after a recovery
+    if subscription.running_rule is None or subscription.running_rule.due_us > clock_us:
         return []
-    if folded.fold.gateways is not None:
-        folded.fold.gateways.live_us = clock_us + 1
-    return folded.fold.advance(clock_us)
+    if subscription.running_rule.gateways is not None:
+        subscription.running_rule.gateways.live_us = clock_us + 1
+    return subscription.running_rule.advance(clock_us)
 
 
-def _push_past(folds: RuleRunner, folded: RuleSubscription[Session], replay: Replay, results: list[RuleResult]) -> None:
-    folds.store.changed(folded)
-    folds.schedule(folded)
+def _push_past(
+    rule_runner: RuleRunner, subscription: RuleSubscription[Session], replay: Replay, results: list[RuleResult]
+) -> None:
+    rule_runner.store.changed(subscription)
+    rule_runner.schedule(subscription)
     is_past = not replay.cursor.is_caught_up
     if is_past and replay.past.is_warm and results:
         first, results = results[0].number, [one for one in results if one.what == "ended"]
-        if folded.fold is not None:
-            folded.fold.emitted = first - 1  # result numbers have no gaps
+        if subscription.running_rule is not None:
+            subscription.running_rule.emitted = first - 1  # result numbers have no gaps
         for one in results:
             one.number = first
     if results:
-        folds.push(folded.session, folded.number, results, initial=is_past)
+        rule_runner.push(subscription.session, subscription.number, results, initial=is_past)

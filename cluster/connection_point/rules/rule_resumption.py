@@ -27,40 +27,46 @@ from cluster.rules.subscription import read_subscription
 _moved = msgspec.msgpack.Decoder(dict[int, MovedRule]).decode
 
 
-def moved_folds(session: Session) -> bytes:
+def moved_rules(session: Session) -> bytes:
     """Serialise the state of all of a session's rules for `RuleResumption.take_over`. Return b"" if it has none."""
-    states = {number: folded.moved() for number, folded in session.folds.items() if not folded.awaits_state}
+    states = {
+        number: subscription.moved()
+        for number, subscription in session.rule_subscriptions.items()
+        if not subscription.awaits_state
+    }
     return msgspec.msgpack.encode(states) if states else b""
 
 
 class RuleResumption:
     """Restores the rules of sessions that were started in another process."""
 
-    def __init__(self, table: ClientTable, folds: RuleRunner, divisions: Divisions) -> None:
+    def __init__(self, table: ClientTable, rule_runner: RuleRunner, divisions: Divisions) -> None:
         self._divisions = divisions
         self._table = table
-        self._folds = folds
+        self._rule_runner = rule_runner
 
     def restore(self, recovered: Recovered) -> None:
-        self._folds.away_since_us = recovered.listening_us
+        self._rule_runner.away_since_us = recovered.listening_us
         cuts = self._divisions.restore(recovered)
         for saved in recovered.sessions:
             session = self._table.sessions[saved.session]
             # Releases without durable rules do not store `receives` and did not update rule state, so it is stale.
             are_current = session.as_durable.receives is not None
-            for folded in self.open_held(session):
-                if folded.query is None:
+            for subscription in self.open_held(session):
+                if subscription.query is None:
                     continue
                 try:
-                    self._folds.store.read(folded, saved.folds.get(folded.number, []) if are_current else [])
+                    self._rule_runner.store.read(
+                        subscription, saved.rule_states.get(subscription.number, []) if are_current else []
+                    )
                 except (ValueError, msgspec.DecodeError):
-                    self._folds.restart(folded)
+                    self._rule_runner.restart(subscription)
                 else:
-                    self._folds.schedule(folded)
-        with_rules = [one.as_durable for one in self._table.sessions.values() if one.folds]
+                    self._rule_runner.schedule(subscription)
+        with_rules = [one.as_durable for one in self._table.sessions.values() if one.rule_subscriptions]
         if not with_rules:  # a slot that returns empty must not apply its absence to the rules that then move here
-            self._folds.away_since_us = 0
-        self._folds.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
+            self._rule_runner.away_since_us = 0
+        self._rule_runner.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
         self._divisions.resume(cuts, recovered.listening_us)
 
     def open_held(self, session: Session) -> list[RuleSubscription[Session]]:
@@ -70,30 +76,30 @@ class RuleResumption:
             try:
                 filter, query = read_subscription(held.filter, WIDEST_LIMITS)
             except FilterError as error:
-                folded = self._folds.begin(session, number, held.filter, None)
+                subscription = self._rule_runner.begin(session, number, held.filter, None)
                 reason = f"this release cannot read the subscription: {error}"
-                folded.end({"code": "fold", "reason": reason, "limit": None})
+                subscription.end({"code": "fold", "reason": reason, "limit": None})
             else:
-                self._folds.start_lifetime(session, number, held.filter)
+                self._rule_runner.start_lifetime(session, number, held.filter)
                 if query is not None and not query.shared:
-                    self._folds.begin(session, number, filter, query).awaits_state = durable.arriving is not None
-        return list(session.folds.values())
+                    self._rule_runner.begin(session, number, filter, query).awaits_state = durable.arriving is not None
+        return list(session.rule_subscriptions.values())
 
     def take_over(self, session: Session, encoded: bytes, marks: Sequences) -> None:
         """Resume a migrated session's rules with the state from its previous connection point.
 
         Args:
-            encoded: The output of `moved_folds`.
+            encoded: The output of `moved_rules`.
             marks: For each publisher, the highest sequence number that the state includes.
         """
         states = _moved(encoded) if encoded else {}
-        for folded in [one for one in session.folds.values() if one.awaits_state]:
-            self.resume(folded, states.get(folded.number), marks)
-        self._folds.check_permission(session)
+        for subscription in [one for one in session.rule_subscriptions.values() if one.awaits_state]:
+            self.resume(subscription, states.get(subscription.number), marks)
+        self._rule_runner.check_permission(session)
 
     def resume(
         self,
-        folded: RuleSubscription[Session],
+        subscription: RuleSubscription[Session],
         state: MovedRule | None,
         marks: Sequences,
         restarted: Callable[[RuleSubscription[Session]], None] = lambda _: None,
@@ -103,33 +109,35 @@ class RuleResumption:
         Args:
             restarted: Called before those readings are processed, if the rule had to restart with empty state.
         """
-        session, backlog = folded.session, folded.backlog
+        session, backlog = subscription.session, subscription.backlog
         came = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
         is_whole = all(sequence <= marks.get(origin, 0) for origin, sequence in backlog.dropped.items())
-        folded.awaits_state = False
-        self._folds.store.erase(folded)
-        if folded.query is not None and (state is None or not _load(folded, state) or not is_whole):
-            folded = self._folds.restart(folded)
-            restarted(folded)
-        self._folds.budgets.adjust(has_arrived=state is not None)
-        self._folds.store.changed(folded)
-        self._folds.schedule(folded)
-        initial, guard = session.subscriptions.initials.get(folded.number), session.guard
+        subscription.awaits_state = False
+        self._rule_runner.store.erase(subscription)
+        if subscription.query is not None and (state is None or not _load(subscription, state) or not is_whole):
+            subscription = self._rule_runner.restart(subscription)
+            restarted(subscription)
+        self._rule_runner.budgets.adjust(has_arrived=state is not None)
+        self._rule_runner.store.changed(subscription)
+        self._rule_runner.schedule(subscription)
+        initial, guard = session.subscriptions.initials.get(subscription.number), session.guard
         if initial is not None:
             came = [one for one in came if initial.admits((one.publisher, one.instance), one.sequence)]
-        self._folds.take_all(folded, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)])
+        self._rule_runner.take_all(
+            subscription, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)]
+        )
 
 
-def _load(folded: RuleSubscription[Session], state: MovedRule) -> bool:
+def _load(subscription: RuleSubscription[Session], state: MovedRule) -> bool:
     """Load migrated state into a subscription. Return False if it is corrupt or belongs to a different rule."""
-    folded.resume(state.status)
+    subscription.resume(state.status)
     for arrival in state.backlog:
-        folded.backlog.add(arrival)
+        subscription.backlog.add(arrival)
     for arrival in state.retained:
-        folded.retained.add(arrival)
+        subscription.retained.add(arrival)
     try:
-        if folded.fold is not None:
-            folded.fold.restore(state.fold)
+        if subscription.running_rule is not None:
+            subscription.running_rule.restore(state.rule_state)
     except (ValueError, msgspec.DecodeError):
         return False
     return True

@@ -4,8 +4,8 @@ A rule's state changes go into the same atomic journal batch as the results it q
 Delivery is acknowledged to the exit point only after that batch is on disk. So after a crash, a reading is either
 included in the state and dropped as a duplicate, or not included and retransmitted.
 
-Besides the rule's own records (`cluster/rules/records.py`), a subscription has a status record, and one record per reading in
-its backlog and per retained publication that the rule has yet to process.
+Besides the rule's own records (`cluster/rules/records.py`), a subscription has a status record, and one record per
+reading in its backlog and per retained publication that the rule has yet to process.
 """
 
 from __future__ import annotations
@@ -44,20 +44,20 @@ class RuleStore:
         self.count = 0
         self._listening_us = self._saved_us = 0
 
-    def changed(self, folded: RuleSubscription[Session]) -> None:
+    def changed(self, subscription: RuleSubscription[Session]) -> None:
         """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
-        if folded.session.durable is not None and folded not in self._changed:
-            self._changed[folded] = None
+        if subscription.session.durable is not None and subscription not in self._changed:
+            self._changed[subscription] = None
             self._journal.changed(self)
 
-    def erase(self, folded: RuleSubscription[Session]) -> None:
+    def erase(self, subscription: RuleSubscription[Session]) -> None:
         """Delete a subscription's stored rule state. Its next change writes the whole state again."""
-        if folded.session.durable is not None:
-            self._changed.pop(folded, None)
-            folded.recorder, folded.saved_status = None, b""
-            folded.backlog.saved = folded.retained.saved = range(0)
-            self._journal.write(RemoveRule(folded.session.durable.number, folded.number))
-            if (replay := folded.session.subscriptions.replays.get(folded.number)) is not None:
+        if subscription.session.durable is not None:
+            self._changed.pop(subscription, None)
+            subscription.recorder, subscription.saved_status = None, b""
+            subscription.backlog.saved = subscription.retained.saved = range(0)
+            self._journal.write(RemoveRule(subscription.session.durable.number, subscription.number))
+            if (replay := subscription.session.subscriptions.replays.get(subscription.number)) is not None:
                 replay.save_again()  # its position is among the deleted records
 
     def listens(self, now_us: int) -> None:
@@ -66,13 +66,13 @@ class RuleStore:
         if self.count and now_us - self._saved_us >= LISTENING_US:
             self._journal.changed(self)
 
-    def read(self, folded: RuleSubscription[Session], records: list[RuleRecord]) -> None:
+    def read(self, subscription: RuleSubscription[Session], records: list[RuleRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
         own: list[RuleRecord] = []
-        backlogs = _backlogs(folded)
+        backlogs = _backlogs(subscription)
         for key, part, data in records:
             if key == STATUS:
-                folded.resume(_status(data))
+                subscription.resume(_status(data))
             elif (backlog := backlogs.get(key[:1])) is not None:
                 backlog.first = int.from_bytes(key[1:]) - len(backlog.readings)
                 backlog.add(_arrival(data))
@@ -80,9 +80,9 @@ class RuleStore:
                 own.append((key, part, data))
         for one in backlogs.values():
             one.saved = range(one.first, one.first + len(one.readings))
-        if folded.fold is not None:
-            folded.recorder = RuleRecorder(folded.fold)
-            folded.recorder.read(own)
+        if subscription.running_rule is not None:
+            subscription.recorder = RuleRecorder(subscription.running_rule)
+            subscription.recorder.read(own)
 
     def gather(self) -> tuple[list[Write], None]:
         changed, self._changed = self._changed, {}
@@ -99,16 +99,16 @@ class RuleStore:
         """
 
 
-def _changes(folded: RuleSubscription[Session]) -> SaveRule:
+def _changes(subscription: RuleSubscription[Session]) -> SaveRule:
     """Return the write that saves a subscription's changes since it was last persisted."""
-    if folded.recorder is None and folded.fold is not None:
-        folded.recorder = RuleRecorder(folded.fold)
-    removed, records = ([], []) if folded.recorder is None else folded.recorder.take()
-    status = _encode(folded.status())
-    if status != folded.saved_status:
-        folded.saved_status = status
+    if subscription.recorder is None and subscription.running_rule is not None:
+        subscription.recorder = RuleRecorder(subscription.running_rule)
+    removed, records = ([], []) if subscription.recorder is None else subscription.recorder.take()
+    status = _encode(subscription.status())
+    if status != subscription.saved_status:
+        subscription.saved_status = status
         records.append((STATUS, 0, status))
-    for kind, backlog in _backlogs(folded).items():
+    for kind, backlog in _backlogs(subscription).items():
         saved = backlog.saved
         if saved or backlog.readings:
             places = backlog.saved = range(backlog.first, backlog.first + len(backlog.readings))
@@ -116,9 +116,9 @@ def _changes(folded: RuleSubscription[Session]) -> SaveRule:
             newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)
             new = islice(newest_first, places.stop - saved.stop)
             records += [(kind + place.to_bytes(8), 0, _encode(arrival)) for place, arrival in new]
-    return SaveRule(folded.session.key & SESSION_MASK, folded.number, removed, records)
+    return SaveRule(subscription.session.key & SESSION_MASK, subscription.number, removed, records)
 
 
-def _backlogs(folded: RuleSubscription[Session]) -> dict[bytes, Backlog]:
+def _backlogs(subscription: RuleSubscription[Session]) -> dict[bytes, Backlog]:
     """Return a subscription's buffers by the first byte of their record keys."""
-    return {BACKLOG: folded.backlog, RETAINED: folded.retained}
+    return {BACKLOG: subscription.backlog, RETAINED: subscription.retained}

@@ -93,7 +93,7 @@ class RuleStatus(msgspec.Struct, array_like=True):
     """
 
     failure: dict[str, Any] | None = None
-    awaits_valid: bool = False
+    awaits_retained: bool = False
     dropped: Sequences = {}
     live_from: Sequences = {}
     edits: LastEdits = LastEdits()
@@ -102,11 +102,11 @@ class RuleStatus(msgspec.Struct, array_like=True):
 class MovedRule(msgspec.Struct, array_like=True):
     """A subscription's rule state, as sent to another connection point when its client migrates.
 
-    `fold` is the output of `RunningRule.encoded`, or empty if the rule has ended.
+    `running_rule` is the output of `RunningRule.encoded`, or empty if the rule has ended.
     """
 
     status: RuleStatus
-    fold: bytes
+    rule_state: bytes
     backlog: list[RuleInput]
     retained: list[RuleInput] = []
 
@@ -136,7 +136,7 @@ class RuleSubscription(Generic[SessionT]):
     """The part of the subscription's text before `then`."""
     query: ParsedRule | None
     """The parsed rule; None if it was recovered from disk and this release cannot parse it."""
-    fold: RunningRule | None
+    running_rule: RunningRule | None
     """The running rule; None once the subscription is closed or the rule has failed."""
     backlog: Backlog
     retained: Backlog
@@ -144,7 +144,7 @@ class RuleSubscription(Generic[SessionT]):
     taken: Taken
     failure: dict[str, Any] | None = None
     """The payload of the `ended` result, if the rule has failed."""
-    awaits_valid: bool = False
+    awaits_retained: bool = False
     """Whether retained publications are still being replayed. Live readings wait in the backlog meanwhile."""
     awaits_state: bool = False
     """Whether the rule state has yet to arrive from a migration's source. Readings wait in the backlog meanwhile."""
@@ -167,11 +167,11 @@ class RuleSubscription(Generic[SessionT]):
     def status(self) -> RuleStatus:
         initial = self.session.subscriptions.serving.get(self.number)
         live_from = {} if initial is None else initial.live_from
-        return RuleStatus(self.failure, self.awaits_valid, self.backlog.dropped, live_from, self.edits)
+        return RuleStatus(self.failure, self.awaits_retained, self.backlog.dropped, live_from, self.edits)
 
     def resume(self, status: RuleStatus) -> None:
         """Apply a status that was loaded from disk or received in a migration."""
-        self.awaits_valid, self.backlog.dropped, self.edits = status.awaits_valid, status.dropped, status.edits
+        self.awaits_retained, self.backlog.dropped, self.edits = status.awaits_retained, status.dropped, status.edits
         initial = self.session.subscriptions.serving.get(self.number)
         if initial is not None:
             for origin, sequence in status.live_from.items():
@@ -181,15 +181,15 @@ class RuleSubscription(Generic[SessionT]):
 
     def moved(self) -> MovedRule:
         """Return the status, rule state and backlog, for migration to another connection point."""
-        state = b"" if self.fold is None else self.fold.encoded()
+        state = b"" if self.running_rule is None else self.running_rule.encoded()
         return MovedRule(self.status(), state, list(self.backlog.readings), list(self.retained.readings))
 
     def end(self, failure: dict[str, Any] | None = None) -> None:
-        if self.fold is not None:
-            self.fold.close()
+        if self.running_rule is not None:
+            self.running_rule.close()
         self.backlog.take()
         self.retained.take()
-        self.fold = self.recorder = None
+        self.running_rule = self.recorder = None
         self.failure = failure
 
     def note(self, arrival: RuleInput, outcome: Key | Skip | None) -> None:
@@ -210,5 +210,7 @@ class RuleSubscription(Generic[SessionT]):
             if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):
                 if isinstance(outcome, Skip):
                     return time_us, outcome
-                return time_us, self.fold.describe(outcome, now_us) if self.fold and outcome else "it has ended"
+                return time_us, self.running_rule.describe(
+                    outcome, now_us
+                ) if self.running_rule and outcome else "it has ended"
         return None

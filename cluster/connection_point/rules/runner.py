@@ -78,29 +78,36 @@ ROW_US = 5
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
-def is_migrating(folded: RuleSubscription[Session]) -> bool:
+def is_migrating(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule's state is on its way to or from another connection point."""
-    return folded.awaits_state or folded.is_dividing or folded.session.is_frozen or folded.session.rules.are_stopped
+    return (
+        subscription.awaits_state
+        or subscription.is_dividing
+        or subscription.session.is_frozen
+        or subscription.session.rules.are_stopped
+    )
 
 
-def _may_emit(folded: RuleSubscription[Session]) -> bool:
+def _may_emit(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule has processed all readings that have arrived, and its client's queue has space."""
-    session = folded.session
-    return not (folded.awaits_valid or folded.awaits_state or session.is_frozen) and session.is_within_limit
+    session = subscription.session
+    return (
+        not (subscription.awaits_retained or subscription.awaits_state or session.is_frozen) and session.is_within_limit
+    )
 
 
-def _replay_of(folded: RuleSubscription[Session]) -> Replay | None:
-    return folded.session.subscriptions.replays.get(folded.number)
+def _replay_of(subscription: RuleSubscription[Session]) -> Replay | None:
+    return subscription.session.subscriptions.replays.get(subscription.number)
 
 
-def _is_in_past(folded: RuleSubscription[Session]) -> bool:
+def _is_in_past(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule runs on stored publications for the first time, so that the wall clock is irrelevant."""
-    return (replay := _replay_of(folded)) is not None and not replay.cursor.is_caught_up
+    return (replay := _replay_of(subscription)) is not None and not replay.cursor.is_caught_up
 
 
-def _is_behind(folded: RuleSubscription[Session]) -> bool:
+def _is_behind(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule's clock follows the publications that its subscription has yet to deliver."""
-    return (replay := _replay_of(folded)) is not None and replay.is_behind
+    return (replay := _replay_of(subscription)) is not None and replay.is_behind
 
 
 class RuleRunner:
@@ -157,29 +164,29 @@ class RuleRunner:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def open(
-        self, session: Session, number: int, query: ParsedRule | None, *, filter: str, again: bool, valid: bool
+        self, session: Session, number: int, query: ParsedRule | None, *, filter: str, again: bool, wants_retained: bool
     ) -> None:
         """Start, replace or remove a subscription's rule. An update that keeps the same rule keeps its state.
 
         Args:
             filter: The subscription's text before `then`.
             again: The subscription was open on an earlier connection. It restarts, unless its state is migrating here.
-            valid: Retained publications are processed first, through `take_valid`.
+            wants_retained: Retained publications are processed first, through `take_retained`.
         """
-        former = session.folds.get(number)
-        if former is not None and former.fold is not None and former.query == query:
+        former = session.rule_subscriptions.get(number)
+        if former is not None and former.running_rule is not None and former.query == query:
             former.filter = filter
-            former.fold.side_messages.set_filter(filter)
+            former.running_rule.side_messages.set_filter(filter)
             self.context_changed(session)  # the logged inputs would replay differently with this filter too
             return
         self.close(session, number)
         if query is not None:
-            folded = self.begin(session, number, filter, query)
-            folded.awaits_valid = valid
+            subscription = self.begin(session, number, filter, query)
+            subscription.awaits_retained = wants_retained
             if again and session.rules.coming is not None and number not in session.subscriptions.replays:
-                folded.awaits_state = True
+                subscription.awaits_state = True
             elif again or former is not None:
-                self._send_restarted(folded)
+                self._send_restarted(subscription)
 
     def begin(self, session: Session, number: int, filter: str, query: ParsedRule | None) -> RuleSubscription[Session]:
         """Register a subscription with empty rule state. If `query` is None, no rule runs."""
@@ -188,59 +195,63 @@ class RuleRunner:
             if self.away_since_us:
                 self._end_pause()  # do this first, because the outage must not affect the new rule
             self.store.listens(self._clock.time_us)
-        if session.folded_under is None:
-            self._fold_under(session)
+        if session.rules_permission is None:
+            self._record_permission(session)
         for_rows, for_backlog = self.budgets.of(session)
         replay = session.subscriptions.replays.get(number)
         start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
-        fold = None if query is None else RunningRule(query, start_us, self._limits, for_rows, session.context)
-        if fold is not None:
-            fold.side_messages.set_filter(filter)
-            fold.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
-        if fold is not None and session.is_condition:
-            fold.buckets = buckets_in(session.subscription_texts[number].policy)
+        running_rule = None if query is None else RunningRule(query, start_us, self._limits, for_rows, session.context)
+        if running_rule is not None:
+            running_rule.side_messages.set_filter(filter)
+            running_rule.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
+        if running_rule is not None and session.is_condition:
+            running_rule.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
-        folded = RuleSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
-        session.folds[number] = folded
+        subscription = RuleSubscription(session, number, filter, query, running_rule, backlog, retained, self._taken)
+        session.rule_subscriptions[number] = subscription
         self._count += 1
         self.store.count += session.durable is not None
-        self.store.changed(folded)
-        self.schedule(folded)
-        return folded
+        self.store.changed(subscription)
+        self.schedule(subscription)
+        return subscription
 
     def restart(self, former: RuleSubscription[Session]) -> RuleSubscription[Session]:
         """Discard a subscription's rule state, notify the client, and return the replacement subscription object."""
         session = former.session
         waiting, retained = former.backlog.take(), former.retained.take()
         self.close(session, former.number)
-        folded = self.begin(session, former.number, former.filter, former.query)
-        folded.awaits_valid, folded.awaits_state, folded.edits = former.awaits_valid, former.awaits_state, former.edits
+        subscription = self.begin(session, former.number, former.filter, former.query)
+        subscription.awaits_retained, subscription.awaits_state, subscription.edits = (
+            former.awaits_retained,
+            former.awaits_state,
+            former.edits,
+        )
         for one in retained:
             if session.permission.admits(one.payload):
-                folded.retained.add(one)
-        if folded.awaits_state:
-            folded.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
+                subscription.retained.add(one)
+        if subscription.awaits_state:
+            subscription.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
         else:
-            self._send_restarted(folded)
-        self.take_all(folded, [one for one in waiting if session.permission.admits(one.payload)])
-        return folded
+            self._send_restarted(subscription)
+        self.take_all(subscription, [one for one in waiting if session.permission.admits(one.payload)])
+        return subscription
 
-    def _send_restarted(self, folded: RuleSubscription[Session]) -> None:
-        assert folded.fold is not None, "it has just begun"
-        folded.fold.emitted = 1
+    def _send_restarted(self, subscription: RuleSubscription[Session]) -> None:
+        assert subscription.running_rule is not None, "it has just begun"
+        subscription.running_rule.emitted = 1
         self._counters["fold_restarts"] += 1
-        self.push(folded.session, folded.number, [RuleResult("restarted", self._clock.time_us, number=1)])
+        self.push(subscription.session, subscription.number, [RuleResult("restarted", self._clock.time_us, number=1)])
 
     def send_failures(self, session: Session) -> None:
         """Send an "ended" result for each failed rule to a resuming client, which may have missed it."""
-        for number, folded in session.folds.items():
-            if folded.failure is not None:
-                self.push(session, number, [RuleResult("ended", self._clock.time_us, values=folded.failure)])
+        for number, subscription in session.rule_subscriptions.items():
+            if subscription.failure is not None:
+                self.push(session, number, [RuleResult("ended", self._clock.time_us, values=subscription.failure)])
 
     def emit_state(self, session: Session, frame: EmitState) -> int:
         """Resend a rule's current state, such as its active alarms. Return the estimated CPU time in microseconds."""
-        folded = session.folds.get(frame.number)
-        if folded is None or folded.fold is None:
+        subscription = session.rule_subscriptions.get(frame.number)
+        if subscription is None or subscription.running_rule is None:
             reason = f"subscription {frame.number} has no rule of its own"
             self._out.write(session, Refused(frame.request, "no_rule", reason, None, None))
             return ROW_US
@@ -248,25 +259,25 @@ class RuleRunner:
             reason = "the client's queue is full: read the earlier results first"
             self._out.write(session, Refused(frame.request, "too_many", reason, None, None))
             return ROW_US
-        self.store.changed(folded)
-        results = folded.fold.current()
+        self.store.changed(subscription)
+        results = subscription.running_rule.current()
         if results:
             self.push(session, frame.number, results, initial=True)
         self._out.write(session, Done(frame.request))
-        return ROW_US * (1 + len(folded.fold.rows))
+        return ROW_US * (1 + len(subscription.running_rule.rows))
 
     def close(self, session: Session, number: int) -> None:
         """Stop a subscription's rule, and delete its state in memory and on disk."""
-        folded = session.folds.pop(number, None)
-        if folded is not None:
+        subscription = session.rule_subscriptions.pop(number, None)
+        if subscription is not None:
             self._count -= 1
             self.store.count -= session.durable is not None
-            self.store.erase(folded)
-            folded.end()
+            self.store.erase(subscription)
+            subscription.end()
 
     def forget(self, session: Session) -> None:
         """Delete all rule state and budgets of a session that has ended."""
-        for number in list(session.folds):
+        for number in list(session.rule_subscriptions):
             self.close(session, number)
         self.budgets.forget(session)
         self.lifetimes.forget(session)
@@ -275,14 +286,14 @@ class RuleRunner:
         """Restart the session's rules if the user's receive permission has changed since their state was built."""
         if session.is_frozen or session.queue.arriving is not None:
             return  # the migration's destination checks once it has the state
-        if session.subscriptions.permission is None or session.folded_under in (None, session.permission.receives):
+        if session.subscriptions.permission is None or session.rules_permission in (None, session.permission.receives):
             return
-        self._fold_under(session)
-        for folded in list(session.folds.values()):
-            if folded.fold is not None:
-                self.restart(folded)
+        self._record_permission(session)
+        for subscription in list(session.rule_subscriptions.values()):
+            if subscription.running_rule is not None:
+                self.restart(subscription)
 
-    def _fold_under(self, session: Session) -> None:
+    def _record_permission(self, session: Session) -> None:
         """Record the receive permission under which the session's rule state is built."""
         if session.durable is None:
             session.rules.receives = session.permission.receives
@@ -295,29 +306,33 @@ class RuleRunner:
 
         A rule's log of inputs would replay differently with the new values.
         """
-        for folded in session.folds.values():
-            if folded.recorder is not None:
-                folded.recorder.drop_steps()
-                self.store.changed(folded)
+        for subscription in session.rule_subscriptions.values():
+            if subscription.recorder is not None:
+                subscription.recorder.drop_steps()
+                self.store.changed(subscription)
 
-    def divide(self, folded: RuleSubscription[Session], buckets: int, numbers_ahead: int) -> bytes:
+    def divide(self, subscription: RuleSubscription[Session], buckets: int, numbers_ahead: int) -> bytes:
         """Take the keys in these buckets out of a condition, and return their state for a new part.
 
         The new part's result numbers start `numbers_ahead` above those of this one.
         """
-        assert folded.fold is not None, "the rule is running"
-        self.store.changed(folded)
-        return folded.fold.divide(buckets, folded.fold.emitted + numbers_ahead)
+        assert subscription.running_rule is not None, "the rule is running"
+        self.store.changed(subscription)
+        return subscription.running_rule.divide(buckets, subscription.running_rule.emitted + numbers_ahead)
 
-    def after_outage(self, folded: RuleSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int) -> bytes:
+    def after_outage(
+        self, subscription: RuleSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int
+    ) -> bytes:
         """Return the result of `divide` as it would be had it stayed in the rule during a restart."""
-        assert folded.fold is not None, "the rule is running"
+        assert subscription.running_rule is not None, "the rule is running"
         now_us = self._clock.time_us
-        fold = RunningRule(folded.fold.query, now_us, self._limits)
-        fold.restore(state)
-        fold.pause(begin_us or now_us, now_us, min(now_us - begin_us, self.reconnect_us))
-        fold.emitted = folded.fold.emitted + numbers_ahead  # restoring a backup raises the numbers
-        return fold.encoded()
+        running_rule = RunningRule(subscription.running_rule.query, now_us, self._limits)
+        running_rule.restore(state)
+        running_rule.pause(begin_us or now_us, now_us, min(now_us - begin_us, self.reconnect_us))
+        running_rule.emitted = (
+            subscription.running_rule.emitted + numbers_ahead
+        )  # restoring a backup raises the numbers
+        return running_rule.encoded()
 
     # Lifetimes -------------------------------------------------------------------------------------------------------
 
@@ -337,18 +352,18 @@ class RuleRunner:
 
     def end(self, session: Session, number: int, failure: dict[str, Any], at_us: int | None = None) -> None:
         """Send an "ended" result with this payload, unless the subscription has ended. Timers fire up to `at_us`."""
-        folded = session.folds.get(number)
-        if folded is not None and folded.fold is None:
+        subscription = session.rule_subscriptions.get(number)
+        if subscription is not None and subscription.running_rule is None:
             return
         # A subscription without a rule gets one that has ended, which discards the matches that are in flight.
-        folded = folded or self.begin(session, number, session.spelling(number), None)
+        subscription = subscription or self.begin(session, number, session.spelling(number), None)
         results, ended = [], RuleResult("ended", at_us or self._clock.time_us, values=failure)
-        if folded.fold is not None:
-            results = [] if at_us is None or _is_behind(folded) else folded.fold.advance(at_us)
-            ended.number = folded.fold.emitted + 1
-        folded.end(failure)
-        self.store.erase(folded)
-        self.store.changed(folded)
+        if subscription.running_rule is not None:
+            results = [] if at_us is None or _is_behind(subscription) else subscription.running_rule.advance(at_us)
+            ended.number = subscription.running_rule.emitted + 1
+        subscription.end(failure)
+        self.store.erase(subscription)
+        self.store.changed(subscription)
         self.push(session, number, [*results, ended])
 
     # Input -----------------------------------------------------------------------------------------------------------
@@ -358,10 +373,10 @@ class RuleRunner:
 
         Return the notifications of the subscriptions that have no rule, and the rules' results.
         """
-        folds = session.folds
+        rule_subscriptions = session.rule_subscriptions
         self._follow_wall_clock()
         numbers = columns.unpack(UINT32, chunk.numbers)
-        plain = [number not in folds for number in numbers]
+        plain = [number not in rule_subscriptions for number in numbers]
         if all(plain):
             return chunk, None
         results: list[Chunk] = []
@@ -377,125 +392,136 @@ class RuleRunner:
             payload = chunk.payload[at:end]
             arrival: RuleInput | None = None
             for number in numbers[first:last]:
-                folded = folds.get(number)
-                if folded is None:
+                subscription = rule_subscriptions.get(number)
+                if subscription is None:
                     continue
                 if arrival is None:
                     publisher, instance, time_us = chunk.runs[run]
                     arrival = RuleInput(publisher, instance, sequence, time_us, payload)
                     attributes = _attributes.decode(payload)
-                found = self._fold(folded, arrival, attributes)
+                found = self._apply(subscription, arrival, attributes)
                 if found:
                     results.append(result_chunk(self._counters, number, found))
             first, at = last, end
         rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
         return rest, joined(results) if results else None
 
-    def take_valid(self, session: Session, number: int, publications: list[RetainedPublication], *, last: bool) -> None:
+    def take_retained(
+        self, session: Session, number: int, publications: list[RetainedPublication], *, last: bool
+    ) -> None:
         """Collect the retained publications for a new subscription's rule, which arrive sorted by publisher.
 
         After the last batch, or when they exceed the client's memory limit, the rule processes them in time order.
         The buffered live readings follow.
         """
-        folded = session.folds[number]
-        self.store.changed(folded)
+        subscription = session.rule_subscriptions[number]
+        self.store.changed(subscription)
         for one in publications:
             if session.durable is None and not one.is_final:
                 session.rules.retained = session.rules.retained or {}
                 session.rules.retained[number, one.publisher, one.instance, one.sequence] = self._clock.now_ms
-            folded.retained.add(RuleInput(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
-        if last or not folded.awaits_valid or not folded.retained.has_capacity:
-            self._take_retained(folded)
+            subscription.retained.add(RuleInput(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
+        if last or not subscription.awaits_retained or not subscription.retained.has_capacity:
+            self._take_retained(subscription)
         if last:
-            folded.awaits_valid = False
-            self.take_all(folded, folded.backlog.take())
+            subscription.awaits_retained = False
+            self.take_all(subscription, subscription.backlog.take())
 
-    def _take_retained(self, folded: RuleSubscription[Session]) -> None:
-        arrivals = folded.retained.take()
-        if folded.fold is None:
+    def _take_retained(self, subscription: RuleSubscription[Session]) -> None:
+        arrivals = subscription.retained.take()
+        if subscription.running_rule is None:
             return
         results: list[RuleResult] = []
-        for one in sorted(arrivals, key=folded.fold.time_of):
-            results += self.feed(folded, one, _attributes.decode(one.payload), is_retained=True)
+        for one in sorted(arrivals, key=subscription.running_rule.time_of):
+            results += self.feed(subscription, one, _attributes.decode(one.payload), is_retained=True)
         if results:
             for each in results:
                 each.late = False  # retained publications predate the rule's clock, so they are not late
-            self.push(folded.session, folded.number, results, initial=True)
+            self.push(subscription.session, subscription.number, results, initial=True)
 
-    def take_all(self, folded: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
+    def take_all(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
         """Feed buffered readings to a rule, and queue its results for the client."""
-        results = self._fold_all(folded, arrivals)
+        results = self._apply_all(subscription, arrivals)
         if results:
-            self.push(folded.session, folded.number, results)
+            self.push(subscription.session, subscription.number, results)
 
-    def _fold_all(self, folded: RuleSubscription[Session], arrivals: list[RuleInput]) -> list[RuleResult]:
-        return [result for one in arrivals for result in self._fold(folded, one, _attributes.decode(one.payload))]
+    def _apply_all(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> list[RuleResult]:
+        return [
+            result for one in arrivals for result in self._apply(subscription, one, _attributes.decode(one.payload))
+        ]
 
-    def _fold(
-        self, folded: RuleSubscription[Session], arrival: RuleInput, attributes: dict[str, Any]
+    def _apply(
+        self, subscription: RuleSubscription[Session], arrival: RuleInput, attributes: dict[str, Any]
     ) -> list[RuleResult]:
         """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained publications."""
-        rules = folded.session.rules
-        if folded.fold is None or rules.are_stopped:
+        rules = subscription.session.rules
+        if subscription.running_rule is None or rules.are_stopped:
             return []
         if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
             return []
-        if rules.retained and (folded.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained:
+        if (
+            rules.retained
+            and (subscription.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained
+        ):
             return []  # a retransmission of a reading that the rule has already received as a retained publication
-        self.store.changed(folded)
-        if not (folded.awaits_valid or folded.awaits_state):
-            return self.feed(folded, arrival, attributes)
-        backlog = folded.backlog
+        self.store.changed(subscription)
+        if not (subscription.awaits_retained or subscription.awaits_state):
+            return self.feed(subscription, arrival, attributes)
+        backlog = subscription.backlog
         backlog.add(arrival)
-        if folded.awaits_state:
+        if subscription.awaits_state:
             backlog.trim()  # the oldest readings are the most likely to be in the migrated state already
         elif len(backlog.readings) >= self._limits.parts or not backlog.has_capacity:
             # Retained publications are arriving too slowly because the client is not reading. Give up ordering instead
             # of dropping readings.
-            folded.awaits_valid = False
-            self._take_retained(folded)
-            return self._fold_all(folded, backlog.take())
+            subscription.awaits_retained = False
+            self._take_retained(subscription)
+            return self._apply_all(subscription, backlog.take())
         return []
 
     def feed(
         self,
-        folded: RuleSubscription[Session],
+        subscription: RuleSubscription[Session],
         arrival: RuleInput,
         attributes: dict[str, Any],
         *,
         is_retained: bool = False,
     ) -> list[RuleResult]:
         """Pass one reading to a rule, and return the results. The rule is ended if it exceeds a limit."""
-        fold = folded.fold
-        if fold is None:
+        running_rule = subscription.running_rule
+        if running_rule is None:
             return []
-        if arrival.time_us < folded.edits.recheck_until_us and not evaluate(accepted_tree(folded.filter), attributes):
+        if arrival.time_us < subscription.edits.recheck_until_us and not evaluate(
+            accepted_tree(subscription.filter), attributes
+        ):
             return []  # it was matched before the condition's filter was edited
         if self.away_since_us:
             self._end_pause()
         self._counters["folded"] += 1
-        folded.session.traffic.folded += 1
-        if folded.is_part:
+        subscription.session.traffic.rule_inputs += 1
+        if subscription.is_part:
             self._counters["folded_divided"] += 1
         now_us = self._clock.time_us
-        if fold.query.at is None:
+        if running_rule.query.at is None:
             now_us += CLOCKS_US
         elif is_retained:
             now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
         try:
-            never = self._private.get(publisher_of(folded.session.client_id)) if self._private else None
+            never = self._private.get(publisher_of(subscription.session.client_id)) if self._private else None
             if never is not None and never.withholds(attributes):
-                fold.skips.add("private", REASONS["private"])
+                running_rule.skips.add("private", REASONS["private"])
                 found = []
             else:
-                found = fold.take(arrival, attributes, now_us)
+                found = running_rule.take(arrival, attributes, now_us)
         except RefusedError as error:
-            folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
-            self.store.erase(folded)
-            self.store.changed(folded)
-            return [RuleResult("ended", self._clock.time_us, number=fold.emitted + 1, values=folded.failure)]
-        folded.note(arrival, fold.skips.latest or fold.last_key)
-        self.schedule(folded)
+            subscription.end({"code": error.code, "reason": error.reason, "limit": error.limit})
+            self.store.erase(subscription)
+            self.store.changed(subscription)
+            return [
+                RuleResult("ended", self._clock.time_us, number=running_rule.emitted + 1, values=subscription.failure)
+            ]
+        subscription.note(arrival, running_rule.skips.latest or running_rule.last_key)
+        self.schedule(subscription)
         return found
 
     # Time ------------------------------------------------------------------------------------------------------------
@@ -523,17 +549,21 @@ class RuleRunner:
     def _step_all(self, step_us: int, stalled_us: int | None = None) -> None:
         if self.away_since_us:
             return  # the step counts as part of the outage
-        for folded in self.running():
-            assert folded.fold is not None, "it is running"
-            if _is_in_past(folded):
+        for subscription in self.running():
+            assert subscription.running_rule is not None, "it is running"
+            if _is_in_past(subscription):
                 continue
-            folded.fold.step(step_us, stalled_us)
-            self.store.changed(folded)
-            self.schedule(folded)
+            subscription.running_rule.step(step_us, stalled_us)
+            self.store.changed(subscription)
+            self.schedule(subscription)
 
     def running(self) -> Iterator[RuleSubscription[Session]]:
         for session in self._table.sessions.values():
-            yield from (folded for folded in session.folds.values() if folded.fold is not None)
+            yield from (
+                subscription
+                for subscription in session.rule_subscriptions.values()
+                if subscription.running_rule is not None
+            )
 
     def has_near_timer(self) -> bool:
         """Return whether a rule's timer or a subscription's lifetime may expire within a second."""
@@ -554,37 +584,47 @@ class RuleRunner:
         self.clock_us = max(self.clock_us, self._clock.time_us - self.grace_us)
         seen = []
         while self._due and self._due[0][0] <= self.clock_us:
-            due_us, _, folded = heappop(self._due)
-            if folded.fold is None or folded.due_us != due_us:
+            due_us, _, subscription = heappop(self._due)
+            if subscription.running_rule is None or subscription.due_us != due_us:
                 continue
-            folded.due_us = None
-            seen.append(folded)
-            if _is_behind(folded):
+            subscription.due_us = None
+            seen.append(subscription)
+            if _is_behind(subscription):
                 continue
-            if _may_emit(folded):
-                self.store.changed(folded)
-                results = folded.fold.advance(self.clock_us, TIMERS_PER_TICK)
+            if _may_emit(subscription):
+                self.store.changed(subscription)
+                results = subscription.running_rule.advance(self.clock_us, TIMERS_PER_TICK)
                 if results:
-                    self.push(folded.session, folded.number, results, has_more=folded.fold.due_us <= self.clock_us)
+                    self.push(
+                        subscription.session,
+                        subscription.number,
+                        results,
+                        has_more=subscription.running_rule.due_us <= self.clock_us,
+                    )
             else:
-                folded.fold.hold(self._clock.time_us)
-        for folded in seen:
-            self.schedule(folded)
+                subscription.running_rule.hold(self._clock.time_us)
+        for subscription in seen:
+            self.schedule(subscription)
         self.forwarders.tick()
 
     def _is_space_short(self, *, is_retained: bool) -> bool:
         fills = [fill for _, fill, _ in self.retained_fills()] if is_retained else []
         return max([self.budgets.rows.key_fill, *fills]) >= SUMMARY_FILL
 
-    def _confirm(self, folded: RuleSubscription[Session], progress: FoundProgress) -> None:
+    def _confirm(self, subscription: RuleSubscription[Session], progress: FoundProgress) -> None:
         """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""
-        if folded.fold is None or _is_behind(folded) or is_migrating(folded) or not _may_emit(folded):
+        if (
+            subscription.running_rule is None
+            or _is_behind(subscription)
+            or is_migrating(subscription)
+            or not _may_emit(subscription)
+        ):
             return
-        self.store.changed(folded)
+        self.store.changed(subscription)
         until_us = min(progress.until_us - self.grace_us, self.clock_us)
-        if results := folded.fold.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
-            self.push(folded.session, folded.number, results)
-        self.schedule(folded)
+        if results := subscription.running_rule.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
+            self.push(subscription.session, subscription.number, results)
+        self.schedule(subscription)
 
     def _end_pause(self) -> None:
         """End the outage after a restart, and postpone the durable rules' timers by its length.
@@ -595,31 +635,37 @@ class RuleRunner:
         grace_us = min(self._clock.time_us - begin_us, self.reconnect_us)
         self.store.listens(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self.grace_us
-        for folded in self.running():
-            if folded.fold is not None and folded.recorder is not None and not _is_in_past(folded):
-                folded.fold.pause(begin_us, self._clock.time_us, grace_us)
-                folded.recorder.drop_steps()
-                self.store.changed(folded)
-                self.schedule(folded)
+        for subscription in self.running():
+            if (
+                subscription.running_rule is not None
+                and subscription.recorder is not None
+                and not _is_in_past(subscription)
+            ):
+                subscription.running_rule.pause(begin_us, self._clock.time_us, grace_us)
+                subscription.recorder.drop_steps()
+                self.store.changed(subscription)
+                self.schedule(subscription)
 
-    def schedule(self, folded: RuleSubscription[Session]) -> None:
+    def schedule(self, subscription: RuleSubscription[Session]) -> None:
         """After a rule has run, schedule its next timer and the notices about the readings that it skipped."""
-        if folded.fold is None:
+        if subscription.running_rule is None:
             return
         if self.active is not None:
-            self.active[folded] = None
-        if folded.fold.skips.counts:
-            self.notices.collect(folded)
-        if (folded.fold.timelines or folded.fold.gateways) and folded.fold.awaited:
-            self.forwarders.waiting[folded] = None
-        due_us = folded.fold.due_us
-        if folded.due_us is None or due_us < folded.due_us:
-            folded.due_us = due_us
+            self.active[subscription] = None
+        if subscription.running_rule.skips.counts:
+            self.notices.collect(subscription)
+        if (
+            subscription.running_rule.timelines or subscription.running_rule.gateways
+        ) and subscription.running_rule.awaited:
+            self.forwarders.waiting[subscription] = None
+        due_us = subscription.running_rule.due_us
+        if subscription.due_us is None or due_us < subscription.due_us:
+            subscription.due_us = due_us
             self._pushed += 1
-            heappush(self._due, (due_us, self._pushed, folded))
+            heappush(self._due, (due_us, self._pushed, subscription))
             if len(self._due) > 4 * self._count + HEAP_SLACK:
                 # Most heap entries are stale. Drop them, so that they do not keep closed sessions in memory.
-                self._due = [one for one in self._due if one[2].fold is not None and one[2].due_us == one[0]]
+                self._due = [one for one in self._due if one[2].running_rule is not None and one[2].due_us == one[0]]
                 heapify(self._due)
 
     # Results ---------------------------------------------------------------------------------------------------------

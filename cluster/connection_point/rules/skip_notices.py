@@ -54,39 +54,40 @@ class SkipNotices:
         self._pending: dict[RuleSubscription[Session], None] = {}
         self._looked_ms = 0
 
-    def collect(self, folded: RuleSubscription[Session]) -> None:
+    def collect(self, subscription: RuleSubscription[Session]) -> None:
         """Move a rule's counts of skipped readings to the metrics and to its next notices."""
-        assert folded.fold is not None, "only a running rule skips readings"
-        for reason, count, detail in folded.fold.skips.take():
+        assert subscription.running_rule is not None, "only a running rule skips readings"
+        for reason, count, detail in subscription.running_rule.skips.take():
             self._counters["rule_skipped"] += count
             self._counters[SKIPPED_FOR[reason]] += count
             if reason not in ROUTINE:
-                notice = folded.notices.setdefault(reason, SkipNotice())
+                notice = subscription.notices.setdefault(reason, SkipNotice())
                 notice.count, notice.detail = notice.count + count, detail
                 notice.total += count
-                self._pending[folded] = None
+                self._pending[subscription] = None
 
     def tick(self) -> None:
         now_ms = self._clock.now_ms
         if now_ms - self._looked_ms < LOOK_MS:
             return
         self._looked_ms = now_ms
-        for folded in list(self._pending):
-            if folded.query is None or folded.fold is None:
-                del self._pending[folded]
+        for subscription in list(self._pending):
+            if subscription.query is None or subscription.running_rule is None:
+                del self._pending[subscription]
                 continue
-            if folded.session.connection is None or folded.session.greeting is not None:
+            if subscription.session.connection is None or subscription.session.greeting is not None:
                 continue  # a durable subscriber gets the notices when it returns
-            for reason, notice in folded.notices.items():
+            for reason, notice in subscription.notices.items():
                 if notice.count and now_ms >= notice.due_ms:
-                    rule, has_used = folded.query.rule, folded.has_used
+                    rule, has_used = subscription.query.rule, subscription.has_used
                     self._send(
-                        folded.session, Skipped(folded.number, reason, notice.count, notice.detail, rule, has_used)
+                        subscription.session,
+                        Skipped(subscription.number, reason, notice.count, notice.detail, rule, has_used),
                     )
                     notice.interval_ms = min(2 * notice.interval_ms or FIRST_INTERVAL_MS, LONGEST_INTERVAL_MS)
                     notice.count, notice.due_ms = 0, now_ms + notice.interval_ms
-            if not any(notice.count for notice in folded.notices.values()):
-                del self._pending[folded]
+            if not any(notice.count for notice in subscription.notices.values()):
+                del self._pending[subscription]
 
     def _send(self, session: Session, frame: Skipped) -> None:
         name = publisher_of(session.client_id).removeprefix(PUBLISHER_PREFIX)

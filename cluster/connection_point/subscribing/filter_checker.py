@@ -73,7 +73,10 @@ class FilterChecker:
             reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
             self._out.write(session, frames.Refused(frame.request, "context", reason, None, None))
             return CHECK_US
-        rule, merges = session.folds[frame.number].query if frame.number in session.folds else None, Work.merges
+        rule, merges = (
+            session.rule_subscriptions[frame.number].query if frame.number in session.rule_subscriptions else None,
+            Work.merges,
+        )
         if shared_name(form):  # that form selects the rule's results, so check the filter in the subscription's text
             with contextlib.suppress(FilterError):  # a client's own filter with `$names` can have the same form
                 filter, rule = read_subscription(session.spelling(frame.number), WIDEST_LIMITS)

@@ -95,7 +95,7 @@ class FilterWork:
         if bucket is self._others:
             cost_us -= COSTLY_US
         if bucket is not None and cost_us > 0:
-            bucket.take(cost_us, self._clock.now_ms)
+            bucket.spend(cost_us, self._clock.now_ms)
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the time since the last tick to the throttling metric, once per throttled connection."""

@@ -69,9 +69,9 @@ class ReceivePermissions:
         config: Config,
         changes: PendingChanges,
         durable_sessions: DurableSessions,
-        folds: RuleRunner,
+        rule_runner: RuleRunner,
     ) -> None:
-        self._folds = folds
+        self._rule_runner = rule_runner
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -126,7 +126,7 @@ class ReceivePermissions:
         if former is None and not subscriptions.held and not subscriptions.closed_any:
             return  # the session is new
         if former is not None and former.receives == permission.receives:
-            self._folds.check_permission(session)
+            self._rule_runner.check_permission(session)
             if former.role != permission.role and subscriptions.shared_any:
                 members = {number for number, held in subscriptions.held.items() if held.member}
                 subscriptions.outdated = members | subscriptions.outdated
@@ -135,7 +135,7 @@ class ReceivePermissions:
         guard = session.guard = None if permission.unrestricted_receive else Guard(permission)
         if session.durable is None:
             session.outbox.sift(None if guard is None else guard.admitted)
-        self._folds.check_permission(session)
+        self._rule_runner.check_permission(session)
         subscriptions.outdated = set(subscriptions.held) or NO_SET
         for change in subscriptions.closing.values():
             self._await(session, change)

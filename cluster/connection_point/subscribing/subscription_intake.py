@@ -81,8 +81,8 @@ class SubscriptionIntake:
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
-        validity: RetainedService,
-        folds: RuleRunner,
+        retained: RetainedService,
+        rule_runner: RuleRunner,
         contexts: ContextSwitching,
         filter_parsing: FilterParsing,
         replays: Replays,
@@ -100,13 +100,13 @@ class SubscriptionIntake:
         self._filter_parsing = filter_parsing
         self._has_client_events = config.log.client_events
         self._log = RefusalLog(clock, out)
-        self._folds = folds
+        self._rule_runner = rule_runner
         self._contexts = contexts
         self._changes = changes
         self._durable_sessions = durable_sessions
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
-        self._validity = validity
+        self._retained = retained
 
     def must_wait(self, session: Session, frame: frames.Subscribe) -> bool:
         """Return whether a Subscribe must wait for the worker process that parses expensive filters."""
@@ -213,8 +213,8 @@ class SubscriptionIntake:
         if parsed.shared is not None and session.context_filter(frame.number) is not None:
             raise FilterError("a subscription that has had $names cannot become shared: open a new one")
         if parsed.rule is not None:
-            self._folds.budgets.check(session, frame.number, parsed.rule)
-        elif not session.knows_folds and read_lifetime(frame.filter)[0] is not None:
+            self._rule_runner.budgets.check(session, frame.number, parsed.rule)
+        elif not session.supports_rules and read_lifetime(frame.filter)[0] is not None:
             raise FilterError("this client is too old for subscriptions with a lifetime")
         rule = parsed.rule if parsed.shared is None else read_subscription(frame.filter, WIDEST_LIMITS)[1]
         hint = "" if rule is None else never_true(rule)
@@ -230,28 +230,30 @@ class SubscriptionIntake:
         """Open or update the subscription, and send it to the matchers."""
         filter, rule, normal_form, with_names, policy, stored_policy, _ = accepted
         subscriptions = session.subscriptions
-        valid = asks_for_valid = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
-        text = self._folds.start_lifetime(session, frame.number, frame.filter)
+        wants_retained = asks_for_retained = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
+        text = self._rule_runner.start_lifetime(session, frame.number, frame.filter)
         session.queue.save_subscription(frame.number, HeldSubscription(text, stored_policy, normal_form))
-        if rule is not None or session.folds:
-            self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
-            if rule is not None and session.folds[frame.number].awaits_state:
-                valid = False  # the migrating rule state already includes the retained publications
+        if rule is not None or session.rule_subscriptions:
+            self._rule_runner.open(
+                session, frame.number, rule, filter=filter, again=frame.again, wants_retained=wants_retained
+            )
+            if rule is not None and session.rule_subscriptions[frame.number].awaits_state:
+                wants_retained = False  # the migrating rule state already includes the retained publications
         assert session.connection is not None, "a request needs a connection"
         now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
         subscriptions.set_live(frame.number, True)
         if session.durable is None:
             session.outbox.set_policy(frame.number, policy)
-        if valid and session.durable is not None:
+        if wants_retained and session.durable is not None:
             session.durable.serve(frame.number, Initial(frame.number, normal_form))
-        elif valid:
+        elif wants_retained:
             initial = Initial(frame.number, normal_form)
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
         if with_names is not None:
-            # Pass `asks_for_valid`, which stays true even if migrated rule state supplied the retained publications.
-            self._contexts.open(session, frame.number, with_names, valid=asks_for_valid, again=frame.again)
+            # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained publications.
+            self._contexts.open(session, frame.number, with_names, wants_retained=asks_for_retained, again=frame.again)
 
     def _is_mqtt(self, session: Session) -> bool:
         return session.connection is not None and self._table.connections[session.connection].is_mqtt
@@ -264,10 +266,10 @@ class SubscriptionIntake:
             return
         subscriptions.asked.pop(frame.number, None)
         self._replays.close(session, frame.number)
-        self._folds.lifetimes.close(session, frame.number)
+        self._rule_runner.lifetimes.close(session, frame.number)
         initial = subscriptions.serving.get(frame.number)
         if initial is not None:
-            self._validity.searches.forget(session.key & SESSION_MASK, initial)
+            self._retained.searches.forget(session.key & SESSION_MASK, initial)
             self._table.touched[session.key & SESSION_MASK] = session
         if session.durable is not None:
             session.durable.close(frame.number)
@@ -293,7 +295,7 @@ class SubscriptionIntake:
 
     def end_expired(self) -> None:
         """Stop matching for the subscriptions whose lifetime has just ended."""
-        for one in self._folds.expire():
+        for one in self._rule_runner.expire():
             self._changes.renew(one.session, one.number, encode_normal(NOTHING))
 
     def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
@@ -334,7 +336,7 @@ class SubscriptionIntake:
             if closed is not None and closed not in subscriptions.held:
                 subscriptions.set_live(closed, False)
                 self._replays.discard(session, closed)
-                self._folds.close(session, closed)
+                self._rule_runner.close(session, closed)
                 self._contexts.close(session, closed)
                 # Only now: until the matchers confirm, retained publications could still arrive as live duplicates.
                 subscriptions.initials.pop(closed, None)
@@ -351,11 +353,11 @@ class SubscriptionIntake:
                 self._out.write(session, done)
             initial = subscriptions.serving.get(number)
             if initial is not None and not initial.asking:
-                self._validity.searches.ask(change.session, initial)
+                self._retained.searches.ask(change.session, initial)
         self._changes.report_if_rebuilt()
         self._client_departure.schedule_check()
 
-    def ask_for_valid(self) -> None:
+    def ask_for_retained(self) -> None:
         """After a recovery, resume the delivery of retained publications to subscriptions that had not received them
         all.
         """
@@ -363,7 +365,7 @@ class SubscriptionIntake:
             for initial in session.subscriptions.serving.values():
                 held = session.subscriptions.held.get(initial.number)
                 if not initial.asking and held is not None and held.change not in self._changes.in_flight:
-                    self._validity.searches.ask(number, initial)
+                    self._retained.searches.ask(number, initial)
 
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:

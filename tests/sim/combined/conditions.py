@@ -43,7 +43,7 @@ class Conditions:
         self._rules, self._numbers, self._fails = run.rng.sample(RULES, run.rng.choice((1, 1, 2))), {}, False
         self._results = defaultdict(lambda: defaultdict(list))
         """By condition and key."""
-        self.faults = {"conditions": self._ambush, "failed-giver": self._fail_giver}
+        self.faults = {"conditions": self._ambush, "failed-donor": self._fail_donor}
         self._hand = divisions.Divisions._hand
         run.patch(divisions.Divisions, "_hand", lambda own, division: self._hand_or_fail(own, division))
         run.patch(divisions, "KEYS_AT_ONCE", run.rng.choice((4, 1000, 1000)))
@@ -78,7 +78,7 @@ class Conditions:
                 sending = [task for task in sending if not task.done()]
                 sending.append(group.create_task(client.publish_many(readings)))
                 await (sending[0] if len(sending) > 8 else asyncio.sleep(0))
-                is_dividing = any(one.divisions.underway for one in self.network.parts().values())
+                is_dividing = any(one.divisions.pending for one in self.network.parts().values())
                 if rng.random() < 0.25:
                     self.run.faults.stall_lane(DELIVERING)
                 await asyncio.sleep(rng.random() * (0.06 if is_dividing else 0.8))
@@ -105,15 +105,15 @@ class Conditions:
         for _ in range(600):
             await asyncio.sleep(0.005)
             found = [
-                (peer, one) for peer, own in self.network.parts().items() for one in own.divisions.underway.values()
+                (peer, one) for peer, own in self.network.parts().items() for one in own.divisions.pending.values()
             ]
-            for giver, division in (pair for pair in found if pair[1].stage in stages):
-                self.run.note(f"a division at {giver} is {division.stage}")
-                taker = giver._replace(slot=division.cut.receiver)
+            for donor, division in (pair for pair in found if pair[1].stage in stages):
+                self.run.note(f"a division at {donor} is {division.stage}")
+                taker = donor._replace(slot=division.cut.receiver)
                 if rng.random() < 0.5:  # delay one process's writes, so that a crash can lose them
-                    self.network.stall(rng.choice((giver, giver, taker)), SLOW_DISK_S)
+                    self.network.stall(rng.choice((donor, donor, taker)), SLOW_DISK_S)
                     await asyncio.sleep(rng.uniform(0, SLOW_DISK_S))
-                victims = rng.choice(((giver,), (giver,), (taker,), (giver, taker), (), "coordinator", "shrink", None))
+                victims = rng.choice(((donor,), (donor,), (taker,), (donor, taker), (), "coordinator", "shrink", None))
                 if victims == "shrink":
                     faults.resize(connection_points=rng.choice((1, max(1, len(self.network.parts()) - 1))))
                 elif victims == "coordinator":
@@ -122,7 +122,7 @@ class Conditions:
                     faults.crash(*victims)
                 return
 
-    async def _fail_giver(self):
+    async def _fail_donor(self):
         self._fails = True
         self.run.faults.resize(connection_points=len(self.network.parts()) % 4 + 1)
         await asyncio.sleep(4)
@@ -131,22 +131,22 @@ class Conditions:
     def _hand_or_fail(self, own, division):
         if self._fails:
             self._fails = False
-            self.network.loop.call_later(0.05, self._end_rule, own, division.folded)
+            self.network.loop.call_later(0.05, self._end_rule, own, division.subscription)
             return
         self._hand(own, division)
         if self.run.has_faults and self.run.sometimes("aim", 0.2):
             self._lose_writes(own, SLOW_DISK_S)
 
-    def _end_rule(self, own, folded):
-        """End a giver's rule after the cut, as a failed replay does. A crash loses that end, so it has no effect."""
-        self.run.note("the rule of a giver ends")
-        own._folds.end(folded.session, folded.number, {"code": "past", "reason": "", "limit": None})
+    def _end_rule(self, own, subscription):
+        """End a donor's rule after the cut, as a failed replay does. A crash loses that end, so it has no effect."""
+        self.run.note("the rule of a donor ends")
+        own._rule_runner.end(subscription.session, subscription.number, {"code": "past", "reason": "", "limit": None})
         self._lose_writes(own, 1.2)
 
     def _lose_writes(self, own, seconds):
-        for giver in [peer for peer, parts in self.network.parts().items() if parts.divisions is own]:
-            self.network.stall(giver, seconds + 0.001)
-            self.network.loop.call_later(seconds, self.run.faults.crash, giver)
+        for donor in [peer for peer, parts in self.network.parts().items() if parts.divisions is own]:
+            self.network.stall(donor, seconds + 0.001)
+            self.network.loop.call_later(seconds, self.run.faults.crash, donor)
 
     # Checks -------------------------------------------------------------------------------------------------------
 
@@ -156,7 +156,7 @@ class Conditions:
         sessions = [
             (peer, one) for peer, own in parts.items() for one in own.table.sessions.values() if one.is_condition
         ]
-        if any(own.divisions.underway for own in parts.values()):
+        if any(own.divisions.pending for own in parts.values()):
             return "a division does not end"
         if waiting := [one.client_id for _, one in sessions if one.durable.unsettled or one.durable.arriving]:
             return f"{waiting} are not at rest"

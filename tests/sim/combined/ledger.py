@@ -73,9 +73,9 @@ class Account:
     is_lossless: no connection has ended, which may lose messages with QoS 0.
     """
 
-    def __init__(self, ledger, name, login, *, only_part=None, is_group=False, wants_valid=False):
+    def __init__(self, ledger, name, login, *, only_part=None, is_group=False, wants_retained=False):
         self._ledger, self._run, self.name, self._login = ledger, ledger.run, name, login
-        self.only_part, self.is_group, self.wants_valid = only_part, is_group, wants_valid
+        self.only_part, self.is_group, self.wants_retained = only_part, is_group, wants_retained
         self.is_lossless = True
         self.reset()
 
@@ -142,7 +142,8 @@ class Account:
             one.number
             for one in messages
             if one.outcome in ("accepted", "not retained") and (one.qos or self.is_lossless)
-            if one.sent > self.since or (self.wants_valid and one.retain and not one.key and one.answered < self.asked)
+            if one.sent > self.since
+            or (self.wants_retained and one.retain and not one.key and one.answered < self.asked)
             for part in range(len(one.readings) or 1)
             if (one, part) not in self.got and self.only_part in (None, part) and self.may_get(one, part)
             if not any(newer in self.initial for newer in self._ledger.successors(one))

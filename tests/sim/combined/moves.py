@@ -45,8 +45,8 @@ class Moves:
                 self._aim(*rng.sample(serving, 2))
                 run.faults.resize(replace=[[CONNECTION_POINT, self._pair[0].slot]])
             else:
-                for giver, taker in rng.sample([*permutations(serving, 2)], rng.choice((1, 1, 2))):
-                    self._move(parts[giver], giver, taker)
+                for donor, taker in rng.sample([*permutations(serving, 2)], rng.choice((1, 1, 2))):
+                    self._move(parts[donor], donor, taker)
             await asyncio.sleep(rng.choice((0.02, 0.3, 0.8, 1.5)))
 
     async def _repeat_later(self):
@@ -55,16 +55,16 @@ class Moves:
         self.network.loop.call_later(1.1, self.run.faults.crash, Peer(m.MATCHER, 0))
         await asyncio.sleep(0.6)
 
-    def _move(self, parts, giver, taker):
+    def _move(self, parts, donor, taker):
         moves, share = parts.client_moves, self.rng.choice((0.4, 1))
         if moves.is_busy or taker.slot not in parts.membership.view.connection_points:
             return
         able = [one for one in parts.table.sessions.values() if moves.disruption(one, taker.slot) is not None]
         if chosen := [one for one in able if self.rng.random() < share]:
-            self.run.note(f"{[one.client_id for one in chosen]} move from {giver} to {taker}")
-            self._aim(giver, taker)
+            self.run.note(f"{[one.client_id for one in chosen]} move from {donor} to {taker}")
+            self._aim(donor, taker)
             moves.move(chosen, taker.slot, "" if "shared-port" in self.run.features else f"in-process:{taker.slot}")
-            self.network.feed(giver, m.RoundEnded())
+            self.network.feed(donor, m.RoundEnded())
 
     def _aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now

@@ -87,7 +87,7 @@ SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchang
 MUTANTS = {
     # Effects before their write, and duties that end too early
     "no-gate": returns(".journal.Journal.close_gate"),
-    "matchers-change-early": around(".subscribing.changes.Changes.create", _without_gate),
+    "matchers-change-early": around(".subscribing.changes.PendingChanges.create", _without_gate),
     "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake.deliver", _without_gate),
     "end-reported-early": passes(messages.DurableEnded),
     "users-in-force-early": _users_in_force_early,
@@ -97,7 +97,7 @@ MUTANTS = {
         ".mqtt.mqtt_sessions.MqttSessions._publish",
         lambda self, about, _: self._journal.write(RemoveRetained(*about[:2], -about[2])),
     ),
-    "older-values-follow": returns(".valid.in_flight.RecentValues.add", {}),
+    "older-values-follow": returns(".retained.in_flight.RecentValues.add", {}),
     "qos0-redelivered": changed("mqtt.delivering.REDELIVERED", lambda _: 0),
     # Durable sessions
     "queue-out-of-order": before(f"{PROGRESS}.take", lambda self, *_: len(self.ready) > 1 and self.ready.rotate(1)),
@@ -151,9 +151,9 @@ MUTANTS = {
     # Divided conditions
     "no-barrier": after(f"{DIVISIONS}.received", lambda self, _: (self.view_change(), self.flushed())),
     "no-watermarks": before(f"{DIVISIONS}._save", lambda _, division: division.cut.marks.clear()),
-    "giver-goes-on": after("folding.fold.Fold.divide", lambda self, *_: setattr(self, "buckets", None)),
+    "donor-goes-on": after("rules.running.RunningRule.divide", lambda self, *_: setattr(self, "buckets", None)),
     "cut-not-stored": returns(f"{DIVISIONS}._save"),
-    "narrows-early": around(".subscribing.changes.Changes.update_member", _without_gate),
+    "narrows-early": around(".subscribing.changes.PendingChanges.update_member", _without_gate),
     # Sources
     "missing-answer-is-no": before(
         f"{SOURCES}._update",

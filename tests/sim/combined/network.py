@@ -238,15 +238,15 @@ class Network:
             if type(relay) is not m.Relay or self.lossy[relay.sender, relay.receiver] <= self.loop.time():
                 yield one
 
-    def _pass(self, giver, order):
+    def _pass(self, donor, order):
         """Pass a socket to a sibling, or back if that fails. It is lost if the process that holds it dies."""
         self._count += 1
-        number, incarnations, taker = self._count, self.assembly.incarnations, giver._replace(slot=order.slot)
+        number, incarnations, taker = self._count, self.assembly.incarnations, donor._replace(slot=order.slot)
         if socket := self.sockets.pop(order.connection, None):
             self.sockets[number], socket.number, socket.is_paused = socket, number, True
             self.relocated |= {socket} if order.state else set()
             socket._up.extendleft(filter(None, [order.unread]))
-        self.loop.call_soon(self.feed, giver, m.ClientClosed(order.connection))
+        self.loop.call_soon(self.feed, donor, m.ClientClosed(order.connection))
 
         def hold(holder, then):
             if socket:
@@ -267,7 +267,7 @@ class Network:
             elif holder == taker:
                 self.feed(holder, m.ClientPassable(number))
 
-        hold(giver, lambda _: hold(taker if taker in incarnations and not self.fails_to_pass() else giver, adopt))
+        hold(donor, lambda _: hold(taker if taker in incarnations and not self.fails_to_pass() else donor, adopt))
 
     def _sync(self, peer):
         if (full_s := self.full[peer] - self.loop.time()) > 0:

@@ -32,7 +32,7 @@ from tests.sim.processes import SharingAssembly
 from tests.sim.references import CheckedAssembly
 from tests.support.users.tokens import token
 
-PATIENCE_S = 90
+WAIT_LIMIT_S = 90
 """Simulated time within which all required messages must arrive."""
 WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet}
 """Each has `start`, `finish` for its final checks, and `faults`, which maps features to its own faults."""
@@ -132,7 +132,7 @@ class Run:
     async def until(self, condition, what):
         began = self.now
         while not condition():
-            if self.now - began > PATIENCE_S:
+            if self.now - began > WAIT_LIMIT_S:
                 require(False, f"liveness: {what()}")
             await asyncio.sleep(max(0.1, (self.now - began) / 10))
 
@@ -157,7 +157,7 @@ class Run:
                 one for one in ("durable_queued", "durable_bytes", "held_runs", "durable_arriving") if gauges[one]
             ]:
                 return f"{peer} still has {left}"
-            if parts.client_departure.moving is not None or parts.session_sender.underway:
+            if parts.client_departure.moving is not None or parts.session_sender.pending:
                 return f"{peer} is still leaving"
             for session in parts.resident_sessions:
                 session.check()
@@ -172,7 +172,7 @@ class Run:
             await self.until(lambda: self.network.assembly.coordinator.calm, lambda: "the workers do not start")
         if "users" in self.features:
             await self.install(self.history[0])
-        async with asyncio.timeout(10 * PATIENCE_S), asyncio.TaskGroup() as self._group:
+        async with asyncio.timeout(10 * WAIT_LIMIT_S), asyncio.TaskGroup() as self._group:
             await asyncio.gather(*(one.start() for one in self._workloads))
             await self.faults.play()
             self.is_active = False

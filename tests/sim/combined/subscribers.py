@@ -180,7 +180,7 @@ class Reader(Session):
 
     def __init__(self, ledger, name, login):
         self.run, self.name, self.login, rng = ledger.run, name, login, ledger.run.rng
-        self.account = Account(ledger, name, login, wants_valid=self.run.sometimes("retained", 0.7))
+        self.account = Account(ledger, name, login, wants_retained=self.run.sometimes("retained", 0.7))
         self.accounts = {FILTER: self.account}
         self._is_manual, self._per_start = rng.random() < 0.5, rng.choice((2, 4, 7, 1000, 1000))
         self._refuses, self._window = self._is_manual and rng.random() < 0.5, rng.choice((4, 4096))
@@ -210,7 +210,7 @@ class Reader(Session):
             account.reset()
         elif run.has_faults and run.sometimes("set-aside", 0.3):
             await self._set_aside(client, client._protocol.delivery.left_behind)
-        initial = "valid" if account.wants_valid and account.since == inf else "none"
+        initial = "valid" if account.wants_retained and account.since == inf else "none"
         subscription = await client.subscribe(FILTER, initial=initial)
         account.confirm()
         self.is_ready, self._is_doubted = True, False

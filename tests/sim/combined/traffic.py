@@ -88,7 +88,7 @@ class Traffic:
         changes |= {"away": self._subscribers, "set-aside": self._readers}
         self.faults = {name: partial(self._change, name, among) for name, among in changes.items() if among}
         self.faults["retained"] = self._visit
-        if late := [one for one in self._readers if one.account.wants_valid]:
+        if late := [one for one in self._readers if one.account.wants_retained]:
             self.faults["late-reader"] = partial(self._crash_while_giving, late)
         if self._devices:
             self.faults["wills"] = lambda: rng.choice(self._devices).drop()

@@ -77,4 +77,4 @@ async def subscribed(port, name, topics):
 
 
 def retained_at(broker):
-    return sum(len(one.handler.machine.parts.validity.store) for one in broker.supervisor.connection_points)
+    return sum(len(one.handler.machine.parts.retained.store) for one in broker.supervisor.connection_points)

@@ -23,20 +23,20 @@ def play(
     The state is saved and restored at random points.
     """
     query = parse_rule(text)
-    fold = RunningRule(query, 0)
+    running_rule = RunningRule(query, 0)
     told = []
     for number, (time, attributes) in enumerate(readings):
-        now_us = max(time * SECOND, fold.clock_us)
+        now_us = max(time * SECOND, running_rule.clock_us)
         publisher = str(attributes.get("publisher", "p"))
         arrival = RuleInput(publisher, 1, number, time * SECOND, msgspec.msgpack.encode(attributes))
-        told += fold.take(arrival, attributes, now_us)
+        told += running_rule.take(arrival, attributes, now_us)
         if rng.random() < 0.5:
-            told += fold.advance((time - rng.randrange(late + 1)) * SECOND)
+            told += running_rule.advance((time - rng.randrange(late + 1)) * SECOND)
         if rng.random() < 0.1:
-            state = fold.encoded()
-            fold = RunningRule(query, 0)
-            fold.restore(state)
-    return told + fold.advance(10_000 * SECOND)
+            state = running_rule.encoded()
+            running_rule = RunningRule(query, 0)
+            running_rule.restore(state)
+    return told + running_rule.advance(10_000 * SECOND)
 
 
 def times(rng: random.Random, count: int, gap: int) -> list[int]:

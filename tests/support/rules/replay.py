@@ -41,19 +41,19 @@ def play(
     if isinstance(query, str):
         query = parse_rule(query)
     matches = parse(filter).matches
-    fold = RunningRule(query, 0, limits)
+    running_rule = RunningRule(query, 0, limits)
     told = []
     for number, (time, attributes) in enumerate(readings):
         if not matches(attributes):
             continue
-        now_us = max(round(time * SECOND), fold.clock_us)
-        told += fold.advance(now_us - GRACE)
-        told += fold.take(arrival_of(number, time, attributes), dict(attributes), now_us)
-        state = fold.encoded()
-        fold = RunningRule(query, 0, limits)
-        fold.restore(state)
-        assert fold.encoded() == state
-    told += fold.advance(round(until * SECOND))
+        now_us = max(round(time * SECOND), running_rule.clock_us)
+        told += running_rule.advance(now_us - GRACE)
+        told += running_rule.take(arrival_of(number, time, attributes), dict(attributes), now_us)
+        state = running_rule.encoded()
+        running_rule = RunningRule(query, 0, limits)
+        running_rule.restore(state)
+        assert running_rule.encoded() == state
+    told += running_rule.advance(round(until * SECOND))
     assert [one.number for one in told] == list(range(1, len(told) + 1))
     return told
 

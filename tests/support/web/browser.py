@@ -8,15 +8,15 @@ from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import async_playwright, expect
 
 from actors.web.server import serving
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 FLAGS = [
     *("--disable-gpu", "--disable-quic", "--no-first-run"),
     *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
 ]
-PATIENCE_MS = 1000 * PATIENCE_S
-expect.set_options(timeout=PATIENCE_MS)
+WAIT_LIMIT_MS = 1000 * WAIT_LIMIT_S
+expect.set_options(timeout=WAIT_LIMIT_MS)
 
 
 @contextlib.asynccontextmanager
@@ -42,7 +42,7 @@ async def served(site):
 async def opened(browser, url, width=1280, height=800, **options):
     """Yield a tab that shows an address. Fails at the end if a script has raised, opened a dialog or broken the CSP."""
     context = await browser.new_context(viewport={"width": width, "height": height}, **{"locale": "en-GB", **options})
-    context.set_default_timeout(PATIENCE_MS)
+    context.set_default_timeout(WAIT_LIMIT_MS)
     faults = []
 
     async def dismiss(dialog):

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 from tests.support.processes import COMMAND, end, eventually
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 
 class Demo:
@@ -40,7 +40,7 @@ class Demo:
     async def interrupt(self):
         """Send the demo SIGINT and return its exit code."""
         self.process.send_signal(signal.SIGINT)
-        return await asyncio.to_thread(self.process.wait, PATIENCE_S)
+        return await asyncio.to_thread(self.process.wait, WAIT_LIMIT_S)
 
 
 @contextlib.asynccontextmanager

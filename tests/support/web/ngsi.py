@@ -15,7 +15,7 @@ from yarl import URL
 
 from actors.ngsi.server import serving
 from tests.support.brokers.edge import edge_broker
-from tests.support.waiting import PATIENCE_S, deadline
+from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 
 class Reply(NamedTuple):
@@ -101,7 +101,7 @@ class Endpoint:
         return web.Response(status=status)
 
     async def next(self):
-        return await asyncio.wait_for(self.received.get(), PATIENCE_S)
+        return await asyncio.wait_for(self.received.get(), WAIT_LIMIT_S)
 
     async def values(self, name, count):
         """Return an attribute of the entities in the next `count` notifications."""
@@ -129,7 +129,7 @@ def scenario(test):
 
     async def run(directory):
         async with edge_broker(directory) as broker, endpoint() as hook, ngsi_api(broker.config) as api:
-            await asyncio.wait_for(test(api, hook, broker), 2 * PATIENCE_S)
+            await asyncio.wait_for(test(api, hook, broker), 2 * WAIT_LIMIT_S)
 
     def wrapper(tmp_path):
         asyncio.run(run(tmp_path))

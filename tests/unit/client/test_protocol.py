@@ -747,9 +747,9 @@ def test_what_is_valid_for_no_number_of_a_subscription_is_malformed(number: int)
     good = frame([0])
     columns = good.runs, good.run, good.sequence, good.lengths, good.payload
     with pytest.raises(CodecError, match=f"valid publications for subscription {number}"):
-        delivery.notify_valid(frames.NotifyValid(number, True, *columns), counted=True)
+        delivery.notify_retained(frames.NotifyValid(number, True, *columns), counted=True)
     assert not inbox.queue
-    assert delivery.notify_valid(frames.NotifyValid(0, True, *columns), counted=True) == {inbox}
+    assert delivery.notify_retained(frames.NotifyValid(0, True, *columns), counted=True) == {inbox}
 
 
 def columns_of(notify: Notify) -> list[Any]:

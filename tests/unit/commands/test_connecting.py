@@ -28,7 +28,7 @@ __all__ = ["broker"]
 
 def test_a_slow_connection_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread prints the notice; this test's connection completes only after that."""
-    monkeypatch.setattr(progress, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(progress, "WAIT_LIMIT_S", 0.0)
     said: list[str] = []
 
     async def main() -> None:

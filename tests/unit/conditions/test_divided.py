@@ -53,7 +53,7 @@ async def divided(cluster, client, name, cores):
             (found,) = [one for one in await cluster.admin.conditions() if one["name"] == name]
             parts = cluster._assembly.coordinator._shared.stored.conditions[name].parts
             is_even = [one["share"] for one in found["spread"]] == [1 / cores] * cores
-            if is_even and all(one.giver is None for one in parts):
+            if is_even and all(one.donor is None for one in parts):
                 return found
             await client.publish_many({"station": -1 - one, "x": 0} for one in STATIONS)
             await asyncio.sleep(0.01)
@@ -348,21 +348,21 @@ def test_proposals_even_out_any_sequence_of_sizes():
 def test_the_parts_of_a_rule_give_the_results_of_the_whole(rule, is_forwarded):
     def results(cut):
         rng, start_s, found = random.Random(2), 1_600_000_000, []
-        folds = [RunningRule(parse_rule(rule), start_s * SECOND)]
+        running_rules = [RunningRule(parse_rule(rule), start_s * SECOND)]
         for number in range(60):
             now_s = start_s + number / 2
             if number == cut:
-                state, size = folds[0].divide(ALL_BUCKETS // 3, 0), folds[0].size
-                folds.append(RunningRule(parse_rule(rule), 0))
-                folds[1].restore(state)
-                folds[1].buckets = ALL_BUCKETS // 3
-                assert folds[1].size > size / 8
+                state, size = running_rules[0].divide(ALL_BUCKETS // 3, 0), running_rules[0].size
+                running_rules.append(RunningRule(parse_rule(rule), 0))
+                running_rules[1].restore(state)
+                running_rules[1].buckets = ALL_BUCKETS // 3
+                assert running_rules[1].size > size / 8
             reading = {"k": rng.randrange(8), "x": rng.randrange(10), "time": now_s - rng.randrange(3)}
             reading |= {"edge.time": now_s - 1} if is_forwarded else {}
-            for fold in folds:
-                found += fold.advance(int((now_s - 2) * SECOND))
-                found += fold.take(arrival_of(number, now_s, reading), reading, int(now_s * SECOND))
-        found += [one for fold in folds for one in fold.finish((start_s + 100) * SECOND)]
+            for running_rule in running_rules:
+                found += running_rule.advance(int((now_s - 2) * SECOND))
+                found += running_rule.take(arrival_of(number, now_s, reading), reading, int(now_s * SECOND))
+        found += [one for running_rule in running_rules for one in running_rule.finish((start_s + 100) * SECOND)]
         return [
             (one.key, one.what, one.at_us, one.values, one.arrival) for one in sorted(found, key=lambda one: one.key)
         ]

@@ -38,16 +38,16 @@ from tests.unit.conditions.permissions_support import as_user, users
     ],
 )
 def test_a_rule_goes_on_without_the_retired_device(rule, expected):
-    fold = RunningRule(parse_rule(rule), 0)
+    running_rule = RunningRule(parse_rule(rule), 0)
     for number, (name, x) in enumerate([("A", 9), ("B", 7)]):
         reading = {"site": 1, "k": name, "x": x, "t": 1}
-        fold.take(arrival_of(number, 1, reading), reading, SECOND)
-    results = fold.retire({"k": "A"}, 2 * SECOND)
-    assert fold.retire({"k": "A"}, 2 * SECOND) == []
-    size = fold.size
-    fold.restore(fold.encoded())
-    assert fold.size == size
-    results += fold.advance(600 * SECOND)
+        running_rule.take(arrival_of(number, 1, reading), reading, SECOND)
+    results = running_rule.retire({"k": "A"}, 2 * SECOND)
+    assert running_rule.retire({"k": "A"}, 2 * SECOND) == []
+    size = running_rule.size
+    running_rule.restore(running_rule.encoded())
+    assert running_rule.size == size
+    results += running_rule.advance(600 * SECOND)
     assert "; ".join(one.what for one in results) == expected
 
 

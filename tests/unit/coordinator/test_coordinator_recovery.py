@@ -515,10 +515,10 @@ def test_a_role_that_does_not_come_again_is_dead() -> None:
     control = control.restart()
     for peer in (AP, CP, EP, M0):
         control.join(peer)
-    patience_ms = 2 * control.config.timing.role_lost_ms
+    timeout_ms = 2 * control.config.timing.role_lost_ms
     control.silent.add(M1)
     assert control.machine.state is State.RESUMING
-    control.pass_ms(patience_ms + 100)
+    control.pass_ms(timeout_ms + 100)
     assert recovering(control)["replaced"] == ["matcher 1"]
     control.silent.clear()
     check_over(control, M1)

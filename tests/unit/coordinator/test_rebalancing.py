@@ -96,7 +96,7 @@ class Model(Control):
 
     def _answers(self, peer, message):
         if isinstance(message, RebalancingMessage):
-            self.points[peer.slot].shedding.take(message)
+            self.points[peer.slot].shedding.handle(message)
         return super()._answers(peer, message)
 
     def run(self, seconds):
@@ -330,7 +330,7 @@ def test_batched_messages_weigh_less():
 def test_rules_move_unless_they_are_divided_or_would_not_fit(is_part, fold_bytes, moved):
     model = Model()
     for key in model.add(4):
-        model.points[0].table.sessions[key].folds[0] = SimpleNamespace(is_part=is_part)
+        model.points[0].table.sessions[key].rule_subscriptions[0] = SimpleNamespace(is_part=is_part)
     model.points[0].gauges = model.points[1].gauges = {"fold_bytes": fold_bytes}
     assert model.rebalance()["moved"] == moved
 
@@ -417,7 +417,7 @@ def test_many_sessions_are_measured_over_several_ticks(monkeypatch):
     model = Model()
     model.add(10)
     point = model.points[0]
-    point.shedding.take(MeasureLoad(1))
+    point.shedding.handle(MeasureLoad(1))
     assert sum(one.traffic.load_sample is not None for one in point.table.sessions.values()) == 4
     assert model.rebalance()["moved"] == 5
 

@@ -39,41 +39,41 @@ def unmatched(marks: WrittenMarks) -> dict[str, list[tuple[int, int]]]:
 
 def test_what_a_record_does_not_name_matched_nothing() -> None:
     marks = WrittenMarks()
-    marks.take(matched([run("a", 5, 4), run("b", 1, 3)], {1: 2, 4: 1}, {1: 1, 3: 1}))
+    marks.add(matched([run("a", 5, 4), run("b", 1, 3)], {1: 2, 4: 1}, {1: 1, 3: 1}))
     assert marks.upto == {("a", 1): 8, ("b", 1): 3}
     assert unmatched(marks) == {"a": [(5, 5), (7, 7)], "b": [(2, 3)]}
 
 
 def test_a_row_for_nobody_matched_nothing() -> None:
     marks = WrittenMarks()
-    marks.take(matched([run("a", 1, 3)], {0: 0, 1: 0, 2: 0}, {1: 1}))
+    marks.add(matched([run("a", 1, 3)], {0: 0, 1: 0, 2: 0}, {1: 1}))
     assert unmatched(marks) == {"a": [(1, 1), (3, 3)]}
 
 
 def test_what_is_skipped_was_decided_before_and_what_lies_before_it_is_said() -> None:
     marks = WrittenMarks()
-    marks.take(matched([run("a", 1, 2)], {0: 1}))
-    marks.take(matched([run("a", 4, 4, skipped=2, since=3)], {3: 1}))
+    marks.add(matched([run("a", 1, 2)], {0: 1}))
+    marks.add(matched([run("a", 4, 4, skipped=2, since=3)], {3: 1}))
     assert unmatched(marks) == {"a": [(2, 6)]}
     marks = WrittenMarks()
-    marks.take(matched([run("a", 4, 4, skipped=2)], {3: 1}))
+    marks.add(matched([run("a", 4, 4, skipped=2)], {3: 1}))
     assert unmatched(marks) == {"a": [(6, 6)]}, "of 4 and 5 nothing is known"
 
 
 def test_what_does_not_come_again_is_forgotten() -> None:
     marks = WrittenMarks()
-    marks.take(matched([run("a", 1, 9)], {8: 1}))
-    marks.take(matched([run("a", 10, 2, settled=6)], {1: 1}))
+    marks.add(matched([run("a", 1, 9)], {8: 1}))
+    marks.add(matched([run("a", 10, 2, settled=6)], {1: 1}))
     assert unmatched(marks) == {"a": [(7, 8), (10, 10)]}
-    marks.take(matched([run("a", 12, 1, settled=11)], {0: 1}))
+    marks.add(matched([run("a", 12, 1, settled=11)], {0: 1}))
     assert unmatched(marks) == {}
     assert marks.upto == {("a", 1): 12}
 
 
 def test_logs_are_joined() -> None:
     one, other = WrittenMarks(), WrittenMarks({("b", 1): 3})
-    one.take(matched([run("a", 1, 3)], {2: 1}))
-    other.take(matched([run("a", 4, 3)], {2: 1}))
+    one.add(matched([run("a", 1, 3)], {2: 1}))
+    other.add(matched([run("a", 4, 3)], {2: 1}))
     one.merge(other)
     assert one.upto == {("a", 1): 6, ("b", 1): 3}
     assert unmatched(one) == {"a": [(1, 2), (4, 5)]}
@@ -115,7 +115,7 @@ def test_marks_outlive_their_file() -> None:
         settled = max(0, first - rng.randint(1, 9))
         made = Matched(1, len(places), [run(name, first, count, since=first - before, settled=settled)], [hits])
         writer.append([made], 5)
-        expected.take(made)
+        expected.add(made)
         if rng.random() < 0.2:
             writer.rotate()
             writer.seal_all()

@@ -69,7 +69,7 @@ def test_what_matched_is_written_before_it_is_handed_over() -> None:
         ("b", 1, b"c", [ANN << 20 | 3]),
     ]
     marks = WrittenMarks()
-    marks.take(append.matched)
+    marks.add(append.matched)
     assert marks.upto == {("a", 1): 6, ("b", 1): 2}
     assert {key: ranges.pairs() for key, ranges in marks.unmatched.items()} == {("a", 1): [(1, 5)], ("b", 1): [(2, 2)]}
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(append.matched), type=Matched) == append.matched
@@ -149,8 +149,8 @@ def test_what_matched_nothing_at_first_is_delivered_to_nobody_after_a_recovery(c
     before.join(result([run(first=1)], shown))
     before.join(result([run(first=2)], {0: {ANN: [1]}}, sequence=2))
     marks = WrittenMarks()
-    for append in before.take(AppendOutput):
-        marks.take(append.matched)
+    for append in before.add(AppendOutput):
+        marks.add(append.matched)
     bench = recovered(marks, config)
     rejoin(bench, [stored(first=1, count=3)], {place: {BOB: [7]} for place in range(3)})
     (deliver,) = bench.sent(Deliver)
@@ -189,7 +189,7 @@ def test_what_found_no_room_is_not_said_to_have_matched_nothing() -> None:
     bench.join(result([run(first=4)], {0: {ANN: [1]}}, sequence=4))
     (append,) = bench.take(AppendOutput)
     marks = WrittenMarks()
-    marks.take(append.matched)
+    marks.add(append.matched)
     assert [ranges.pairs() for ranges in marks.unmatched.values()] == [[(3, 3)]]
     bench = recovered(marks)
     rejoin(bench, [run(first=1, count=4)], {place: {BOB: [7]} for place in range(4)})

@@ -163,7 +163,7 @@ def test_a_retained_message_that_was_handed_over_is_not_stored_again():
     sensor.say(encode(PublishPacket("air/1", b"1", retain=True), 5) + encode(DisconnectPacket(), 5))
     leave_slowly(site, Emptied)
     assert site.device("late", "air/#").messages() == [("air/1", "1")]
-    assert site.assembly.session_disks[leaving].read().valid == [], "a later process in this slot would restore it"
+    assert site.assembly.session_disks[leaving].read().retained == [], "a later process in this slot would restore it"
 
 
 def test_an_sdk_client_that_takes_over_an_mqtt_session_is_never_finished():

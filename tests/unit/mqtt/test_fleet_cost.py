@@ -157,7 +157,10 @@ def test_a_shared_rule_costs_the_same_in_a_larger_fleet():
         subscribe(fleet, numbers[1::2])
         fleet.send({number: SubscribePacket(1, (TopicRequest(SHARED_RULE),)) for number in numbers[::2]})
         fleet.settle()
-        costs = calls_of(parts.condition_requests._renew_leases), calls_of(lambda: parts.folds.notices.received(other))
+        costs = (
+            calls_of(parts.condition_requests._renew_leases),
+            calls_of(lambda: parts.rule_runner.notices.received(other)),
+        )
         assert len(parts.condition_requests._leased) == 1
         return costs
 

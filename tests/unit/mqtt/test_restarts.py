@@ -31,7 +31,7 @@ def device(world, name, session, slot=1):
 
 
 def notes(world):
-    return [row for disk in world.assembly.session_disks.values() for row in disk.read().valid if is_note(row)]
+    return [row for disk in world.assembly.session_disks.values() for row in disk.read().retained if is_note(row)]
 
 
 INTERRUPTIONS = {

@@ -129,7 +129,7 @@ def test_skipping_acknowledged_runs_gives_the_same_marks(seed):
     singly, together = WrittenMarks(), WrittenMarks()
     for first in range(0, len(records), 6):
         for matched in records[first : first + 6]:
-            singly.take(matched)
+            singly.add(matched)
         fresh = together.take_all(records[first : first + 6])
         assert list(together.upto.items()) == list(singly.upto.items())
         assert fresh == list(singly.upto)[-len(fresh) :]

@@ -13,17 +13,17 @@ from tests.support.rules.replay import SECOND, arrival_of, changes
 
 def fold_of(text, **limits):
     filter, query = read_subscription(text)
-    fold = RunningRule(query, 0, RuleLimits(**limits))
-    fold.side_messages.set_filter(filter)
-    return fold
+    running_rule = RunningRule(query, 0, RuleLimits(**limits))
+    running_rule.side_messages.set_filter(filter)
+    return running_rule
 
 
-def take(fold, second, kind=None, **attributes):
+def take(running_rule, second, kind=None, **attributes):
     mark = content_attributes(Content(about=About(kind) if kind else None, payload=b"x"), 1000)
     attributes = mark | {"k": "a"} | ({} if kind else {"t": second}) | attributes
-    fold.restore(fold.encoded())
-    before = fold.advance(second * SECOND)
-    return changes(before + fold.take(arrival_of(second, second, attributes), attributes, second * SECOND))
+    running_rule.restore(running_rule.encoded())
+    before = running_rule.advance(second * SECOND)
+    return changes(before + running_rule.take(arrival_of(second, second, attributes), attributes, second * SECOND))
 
 
 @pytest.mark.parametrize("kind", ["will", "offline", "online", "command", "response", "discovery"])
@@ -31,11 +31,13 @@ def take(fold, second, kind=None, **attributes):
     "rule", ["silent 30s", "silent 30s at t", "when x > 8 silent 30s", "when x > 8 silent 30s at t"]
 )
 def test_only_a_reading_is_a_sign_of_life(rule, kind):
-    fold = fold_of(f"exists k then {rule} per k")
-    assert take(fold, 1, x=1) + take(fold, 2, kind, k="new", x=1) + take(fold, 20, kind, x=1) == []
-    assert take(fold, 100, kind, x=1) == ["silent 31"]
-    assert take(fold, 200, x=1) + take(fold, 201, k="new", x=1) == ["back 200"]
-    assert changes(fold.advance(300 * SECOND)) == ["silent 230", "silent 231"]
+    running_rule = fold_of(f"exists k then {rule} per k")
+    assert (
+        take(running_rule, 1, x=1) + take(running_rule, 2, kind, k="new", x=1) + take(running_rule, 20, kind, x=1) == []
+    )
+    assert take(running_rule, 100, kind, x=1) == ["silent 31"]
+    assert take(running_rule, 200, x=1) + take(running_rule, 201, k="new", x=1) == ["back 200"]
+    assert changes(running_rule.advance(300 * SECOND)) == ["silent 230", "silent 231"]
 
 
 @pytest.mark.parametrize(
@@ -53,57 +55,57 @@ def test_only_a_reading_is_a_sign_of_life(rule, kind):
     ],
 )
 def test_a_filter_can_ask_for_a_side_topic(filter, kind, is_watched):
-    fold = fold_of(f"{filter} then silent 30s per k")
-    take(fold, 1, kind)
-    assert changes(fold.advance(99 * SECOND)) == ["silent 31"] * is_watched
-    assert ("no_reading" in fold.skips.counts) != is_watched
+    running_rule = fold_of(f"{filter} then silent 30s per k")
+    take(running_rule, 1, kind)
+    assert changes(running_rule.advance(99 * SECOND)) == ["silent 31"] * is_watched
+    assert ("no_reading" in running_rule.skips.counts) != is_watched
 
 
 def test_when_uses_a_will_only_if_it_reads_its_value():
-    fold = fold_of('true then when value == "Offline" silent 30s per k')
-    assert take(fold, 1) + take(fold, 40, "will", value="Offline") == ["silent 31", "entered 40"]
-    assert take(fold, 50, "online", value="Online") == ["left 50"]
-    fold = fold_of("true then when x is number and x > 8 per k")
-    assert take(fold, 1, x=9) + take(fold, 2, "will", value="Offline") == ["entered 1"]
+    running_rule = fold_of('true then when value == "Offline" silent 30s per k')
+    assert take(running_rule, 1) + take(running_rule, 40, "will", value="Offline") == ["silent 31", "entered 40"]
+    assert take(running_rule, 50, "online", value="Online") == ["left 50"]
+    running_rule = fold_of("true then when x is number and x > 8 per k")
+    assert take(running_rule, 1, x=9) + take(running_rule, 2, "will", value="Offline") == ["entered 1"]
 
 
 @pytest.mark.parametrize("rule", ["silent 2d", "silent 2d at t", "when x > 8 silent 2d"])
 def test_a_device_is_back_after_twelve_days(rule):
-    fold = fold_of(f"true then {rule} per k")
-    assert [one.split()[0] for one in take(fold, 1) + take(fold, 12 * 86_400)] == ["silent", "back"]
+    running_rule = fold_of(f"true then {rule} per k")
+    assert [one.split()[0] for one in take(running_rule, 1) + take(running_rule, 12 * 86_400)] == ["silent", "back"]
 
 
 def test_a_dip_does_not_move_the_start_of_an_alarm():
-    fold = fold_of("true then when x > 8 ended_for 20s per k")
+    running_rule = fold_of("true then when x > 8 ended_for 20s per k")
     for second, x in ((1, 9), (10, 1), (12, 9), (50, 1)):
-        take(fold, second, x=x)
-        assert [one.since_us for one in fold.current()] == [SECOND]
-    assert [(one.what, one.since_us) for one in fold.advance(99 * SECOND)] == [("left", 50 * SECOND)]
+        take(running_rule, second, x=x)
+        assert [one.since_us for one in running_rule.current()] == [SECOND]
+    assert [(one.what, one.since_us) for one in running_rule.advance(99 * SECOND)] == [("left", 50 * SECOND)]
 
 
 @pytest.mark.parametrize("rule", ["silent 1h", "silent 1h at t", "when x > 8 silent 1h"])
 def test_keys_that_were_silent_for_long_give_way_to_a_burst_of_new_ones(rule):
-    fold, later = fold_of(f"true then {rule} per k", keys=10), 9 * 86_400
+    running_rule, later = fold_of(f"true then {rule} per k", keys=10), 9 * 86_400
     for key in range(4):
-        take(fold, 1 + key, k=key)
-    assert [one.what for one in fold.advance(later * SECOND)] == ["silent"] * 4
+        take(running_rule, 1 + key, k=key)
+    assert [one.what for one in running_rule.advance(later * SECOND)] == ["silent"] * 4
     results = []
     for key in (0, *range(10, 19)):
         attributes = {"k": key, "t": later}
-        results += fold.take(arrival_of(key, later, attributes), attributes, later * SECOND)
-    results += fold.advance((later + 60) * SECOND)
+        results += running_rule.take(arrival_of(key, later, attributes), attributes, later * SECOND)
+    results += running_rule.advance((later + 60) * SECOND)
     ends = [(one.what, one.values["state"], one.values["k"]) for one in results if one.what != "back"]
     assert ends == [("retired", "silent", key) for key in (1, 2, 3)]
-    assert len(fold.rows) == 10
+    assert len(running_rule.rows) == 10
 
 
 @pytest.mark.parametrize("kind", ["online", "response"])
 @pytest.mark.parametrize("rule", ["silent 30s", "when x > 8 silent 30s", "when count(30s) < 1"])
 def test_a_heartbeat_that_the_rule_ignores_is_reported(rule, kind):
-    fold = fold_of(f"true then {rule} per k")
+    running_rule = fold_of(f"true then {rule} per k")
     for second, one in ((1, kind), (2, kind), (3, None), (20, None), (40, kind)):
-        take(fold, second, one, x=1)
-    assert "unwatched" not in fold.skips.counts
+        take(running_rule, second, one, x=1)
+    assert "unwatched" not in running_rule.skips.counts
     for second in (50, 70, 90):
-        take(fold, second, kind, k="heartbeat", x=1)
-    assert fold.skips.counts["unwatched"][0] == 1
+        take(running_rule, second, kind, k="heartbeat", x=1)
+    assert running_rule.skips.counts["unwatched"][0] == 1

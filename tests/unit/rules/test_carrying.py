@@ -41,22 +41,26 @@ def us(seconds):
     ],
 )
 def test_results_after_readings_at_0_and_10_s_and_an_edit_at_60_s(old, new, expected, time):
-    former, fold = (RunningRule(parse_rule(f"{rule} per k{time}"), us(0)) for rule in (old, new))
+    former, running_rule = (RunningRule(parse_rule(f"{rule} per k{time}"), us(0)) for rule in (old, new))
     for at_s, x in ((0, 20), (10, 9)):
         reading = {"k": 1, "x": x, "t": START_S + at_s}
         former.take(RuleInput("p", 1, at_s + 1, us(at_s), msgspec.msgpack.encode(reading)), reading, us(at_s))
     former.advance(us(60))
-    ends, starts = CarriedState(former, fold.query, us(60), None, keeps_history=True).load(
-        fold, note="changed", restates=False
+    ends, starts = CarriedState(former, running_rule.query, us(60), None, keeps_history=True).load(
+        running_rule, note="changed", restates=False
     )
-    fold.restore(fold.encoded())
-    results = ends + starts + fold.advance(us(200))
+    running_rule.restore(running_rule.encoded())
+    results = ends + starts + running_rule.advance(us(200))
     assert [(one.what, one.at_us) for one in results] == [(what, us(at_s)) for what, at_s in expected]
     assert [one.number - former.emitted for one in results] == list(range(1, len(results) + 1))
 
 
 def test_an_expected_device_stays_retired():
-    former, fold = (RunningRule(parse_rule(f"silent {time} expect (1, 2) per k"), us(0)) for time in ("30s", "40s"))
+    former, running_rule = (
+        RunningRule(parse_rule(f"silent {time} expect (1, 2) per k"), us(0)) for time in ("30s", "40s")
+    )
     former.retire({"k": 1}, us(5))
-    CarriedState(former, fold.query, us(10), None, keeps_history=True).load(fold, note="changed", restates=False)
-    assert [(one.what, one.at_us) for one in fold.advance(us(200))] == [("silent", us(40))]
+    CarriedState(former, running_rule.query, us(10), None, keeps_history=True).load(
+        running_rule, note="changed", restates=False
+    )
+    assert [(one.what, one.at_us) for one in running_rule.advance(us(200))] == [("silent", us(40))]

@@ -21,8 +21,8 @@ class Run:
     """A rule that is restored from its records, and from its migrated state, after each input."""
 
     def __init__(self, rule):
-        self.fold = RunningRule(parse_rule(rule), START * SECOND)
-        self.recorder, self.disk = RuleRecorder(self.fold), {}
+        self.running_rule = RunningRule(parse_rule(rule), START * SECOND)
+        self.recorder, self.disk = RuleRecorder(self.running_rule), {}
         self.results, self.sequences = [], itertools.count(1)
 
     def _keep(self, results):
@@ -31,28 +31,28 @@ class Run:
         self.disk = {at: one for at, one in self.disk.items() if at[0] not in removed} | {
             one[:2]: one for one in written
         }
-        moved, self.fold = RunningRule(self.fold.query, 0), RunningRule(self.fold.query, 0)
-        self.recorder = RuleRecorder(self.fold)
+        moved, self.running_rule = RunningRule(self.running_rule.query, 0), RunningRule(self.running_rule.query, 0)
+        self.recorder = RuleRecorder(self.running_rule)
         self.recorder.read(sorted(self.disk.values()))
-        moved.restore(self.fold.encoded())
-        assert moved.encoded() == self.fold.encoded()
+        moved.restore(self.running_rule.encoded())
+        assert moved.encoded() == self.running_rule.encoded()
         return [(one.what, one.at_us / SECOND - START) for one in results]
 
     def wait(self, until):
-        return self._keep(self.fold.advance(round((START + until) * SECOND) - GRACE))
+        return self._keep(self.running_rule.advance(round((START + until) * SECOND) - GRACE))
 
     def take(self, arrived, taken=None, **attributes):
         """Let a reading arrive, from the gateway `g` if it was `taken` there."""
         attributes = {"k": "a"} | ({} if taken is None else {"edge.time": START + taken, "publisher": "g"}) | attributes
         before, arrival = self.wait(arrived), arrival_of(next(self.sequences), START + arrived, attributes)
-        return before + self._keep(self.fold.take(arrival, attributes, arrival.time_us))
+        return before + self._keep(self.running_rule.take(arrival, attributes, arrival.time_us))
 
     def confirm(self, until, **options):
-        self.results += self.fold.advance(0)  # a restored rule finds its waiting timers again
-        return self._keep(self.fold.confirm("g", (START + until) * SECOND, **options))
+        self.results += self.running_rule.advance(0)  # a restored rule finds its waiting timers again
+        return self._keep(self.running_rule.confirm("g", (START + until) * SECOND, **options))
 
     def pause(self, begin, end):
-        self.fold.pause((START + begin) * SECOND, (START + end) * SECOND)
+        self.running_rule.pause((START + begin) * SECOND, (START + end) * SECOND)
         self.recorder.drop_steps()
         self._keep([])
 
@@ -61,7 +61,7 @@ def test_a_backlog_raises_the_alarm_at_its_own_times():
     run = Run(WARM)
     found = [one for taken in range(26) for one in run.take(100, taken, x=12 if taken < 24 else 4)]
     assert found == [("entered", 10), ("left", 24)]
-    assert not run.fold.timelines
+    assert not run.running_rule.timelines
 
 
 def test_the_origin_time_counts_only_after_a_link():
@@ -86,9 +86,11 @@ def test_a_quiet_key_waits_for_its_gateway():
     run = Run(WARM)
     run.take(0, 0, x=12)
     assert run.wait(20) + run.confirm(9) == []
-    run.fold.advance(0)
-    assert list(run.fold.awaited) == ["g"]
-    assert "until 'g' has delivered" in run.fold.describe(next(iter(run.fold.rows)), (START + 20) * SECOND)
+    run.running_rule.advance(0)
+    assert list(run.running_rule.awaited) == ["g"]
+    assert "until 'g' has delivered" in run.running_rule.describe(
+        next(iter(run.running_rule.rows)), (START + 20) * SECOND
+    )
     assert run.confirm(18) == [("entered", 10)]
 
 
@@ -132,15 +134,15 @@ def test_the_results_of_a_condition_count_at_their_arrival():
 
 def test_a_retired_key_releases_its_memory():
     budget = RuleBudget(10, 1 << 20)
-    fold, attributes = (
+    running_rule, attributes = (
         RunningRule(parse_rule(WARM), START * SECOND, budget=budget),
         {"k": "a", "x": 9, "edge.time": START},
     )
     size = budget.size
-    fold.take(arrival_of(1, START, attributes), attributes, START * SECOND)
-    fold.advance((START + 20) * SECOND)
-    fold.retire({"k": "a"}, (START + 20) * SECOND)
-    assert (budget.size, list(fold.awaited)) == (size, [])
+    running_rule.take(arrival_of(1, START, attributes), attributes, START * SECOND)
+    running_rule.advance((START + 20) * SECOND)
+    running_rule.retire({"k": "a"}, (START + 20) * SECOND)
+    assert (budget.size, list(running_rule.awaited)) == (size, [])
 
 
 @pytest.mark.full(after=1)
@@ -225,7 +227,7 @@ def test_a_report_that_stops_waiting_counts_the_missing_gateways():
 def reports_behind_gateways(rule, seed, cut_share):
     """Run a report as a connection point does, with four gateways whose cuts end within 50 s, and with migrations."""
     data, faults = random.Random(seed), random.Random(seed + 1)
-    fold, results = RunningRule(parse_rule(rule), START * SECOND), []
+    running_rule, results = RunningRule(parse_rule(rule), START * SECOND), []
     outboxes, back = {name: [] for name in "abcd"}, dict.fromkeys("abcd", 0)
     for now in range(START, START + 250):
         for name, outbox in outboxes.items():
@@ -236,15 +238,15 @@ def reports_behind_gateways(rule, seed, cut_share):
                 continue
             while outbox:
                 attributes = outbox.pop(0)
-                results += fold.take(arrival_of(1, now, attributes), attributes, now * SECOND)
-            if name in fold.awaited:
-                results += fold.confirm(name, now * SECOND - GRACE)
+                results += running_rule.take(arrival_of(1, now, attributes), attributes, now * SECOND)
+            if name in running_rule.awaited:
+                results += running_rule.confirm(name, now * SECOND - GRACE)
             if now > back[name] + 5 and faults.random() < cut_share:
                 back[name] = now + faults.randrange(50)
         if faults.random() < cut_share:
-            fold.restore(fold.encoded())
-        if fold.due_us <= now * SECOND - GRACE:
-            results += fold.advance(now * SECOND - GRACE)
+            running_rule.restore(running_rule.encoded())
+        if running_rule.due_us <= now * SECOND - GRACE:
+            results += running_rule.advance(now * SECOND - GRACE)
     return [(one.at_us, one.key, one.values) for one in results]
 
 
@@ -257,8 +259,8 @@ def test_cuts_shorter_than_late_change_no_report(options):
 
 
 def test_an_overtaken_backlog_is_late_also_for_a_key_without_state():
-    fold, results = RunningRule(parse_rule("when x > 8 per k"), START * SECOND), []
+    running_rule, results = RunningRule(parse_rule("when x > 8 per k"), START * SECOND), []
     for key, taken, x in (("a", 600, 4), ("a", 0, 12), ("a", 10, 4), ("b", 20, 12)):
         attributes = {"k": key, "x": x, "edge.time": START + taken}
-        results += fold.take(arrival_of(1, START + 600, attributes), attributes, (START + 600) * SECOND)
+        results += running_rule.take(arrival_of(1, START + 600, attributes), attributes, (START + 600) * SECOND)
     assert [(one.what, one.late) for one in results] == [("entered", True), ("left", True), ("entered", False)]

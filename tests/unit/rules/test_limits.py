@@ -41,64 +41,64 @@ GROWING = (
 )
 
 
-def feed(fold, count, key_count=20, first=0):
+def feed(running_rule, count, key_count=20, first=0):
     """Yield the results of each of `count` readings, one per second, whose objects are as new as in a broker."""
     rng = random.Random(1)
     for number in range(first, first + count):
         now_us = START_US + number * SECOND
         reading = {"k": f"k{number % key_count}", "id": f"id-{number}", "x": rng.uniform(1, 99), "time": now_us / 1e6}
         payload = bytes(memoryview(msgspec.msgpack.encode(reading)))
-        yield fold.take(RuleInput("p", 1, number, now_us, payload), msgspec.msgpack.decode(payload), now_us)
+        yield running_rule.take(RuleInput("p", 1, number, now_us, payload), msgspec.msgpack.decode(payload), now_us)
 
 
 @pytest.mark.full(after=4)
 @pytest.mark.parametrize("rule", GROWING)
 def test_the_estimate_is_close_to_the_real_memory(rule) -> None:
-    fold = RunningRule(parse_rule(rule), START_US)
+    running_rule = RunningRule(parse_rule(rule), START_US)
     gc.collect(0)
     tracemalloc.start()
     try:
-        for _ in feed(fold, 1000, key_count=10):
+        for _ in feed(running_rule, 1000, key_count=10):
             pass
         real = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    assert 0.9 < fold.size / real < 2, (fold.size, real)
+    assert 0.9 < running_rule.size / real < 2, (running_rule.size, real)
 
 
 @pytest.mark.parametrize("rule", GROWING)
 def test_a_client_stays_within_its_limit_and_is_notified(rule) -> None:
     budget = RuleBudget(10**6, 60_000)
-    fold = RunningRule(parse_rule(rule), START_US, budget=budget)
+    running_rule = RunningRule(parse_rule(rule), START_US, budget=budget)
     notices = []
-    for results in feed(fold, 1200):
+    for results in feed(running_rule, 1200):
         assert budget.size <= 60_000
         notices += [one.values["reason"] for one in results if one.what == "full"]
     assert notices
     assert all("folding.client_bytes" in reason for reason in notices)
-    fold.close()
+    running_rule.close()
     assert (budget.keys, budget.size) == (0, 0)
 
 
 @pytest.mark.parametrize("rule", [GROWING[0], GROWING[2], GROWING[5], GROWING[7], GROWING[9], GROWING[10]])
 def test_state_that_was_reduced_at_the_limit_is_stored_as_it_is(rule) -> None:
-    fold, disk = RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 60_000)), {}
-    recorder = RuleRecorder(fold)
-    for number, _ in enumerate(feed(fold, 800, key_count=3), 1):
+    running_rule, disk = RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 60_000)), {}
+    recorder = RuleRecorder(running_rule)
+    for number, _ in enumerate(feed(running_rule, 800, key_count=3), 1):
         if number % 40 == 0:
             removed, records = recorder.take()
             disk = {at: one for at, one in disk.items() if at[0] not in removed} | {one[:2]: one for one in records}
-    read = RunningRule(fold.query, START_US)
+    read = RunningRule(running_rule.query, START_US)
     RuleRecorder(read).read(sorted(disk.values()))
-    for row in (*fold.rows.values(), *read.rows.values()):
+    for row in (*running_rule.rows.values(), *read.rows.values()):
         row.size = 0
-    assert (read.rows, read.waiting()) == (fold.rows, fold.waiting())
+    assert (read.rows, read.waiting()) == (running_rule.rows, running_rule.waiting())
 
 
 def test_long_windows_are_summarised_before_any_key_is_lost() -> None:
     budget = RuleBudget(10**6, 160_000)
-    fold = RunningRule(parse_rule("show count(x), mean(x) within 24h per k"), START_US, budget=budget)
-    results = [one for results in feed(fold, 6000, key_count=5) for one in results]
+    running_rule = RunningRule(parse_rule("show count(x), mean(x) within 24h per k"), START_US, budget=budget)
+    results = [one for results in feed(running_rule, 6000, key_count=5) for one in results]
     reports = [one for one in results if one.what == "report"]
     assert [one.values["x_count"] for one in reports] == [number // 5 + 1 for number in range(6000)]
     notices = [one.values["reason"] for one in results if one.what == "full"]
@@ -113,13 +113,15 @@ def test_a_summarised_count_window_never_counts_more_than_its_length() -> None:
 
 
 def test_a_key_that_fills_the_memory_loses_only_its_own_state() -> None:
-    fold = RunningRule(
+    running_rule = RunningRule(
         parse_rule("when how_many(id) > 10000 or how_many(id) == 3 per k"), 0, budget=RuleBudget(99, 30_000)
     )
     results = []
     for number in range(1500):
         reading = {"k": "quiet" if number % 500 == 499 else "noisy", "id": number}
-        results += fold.take(RuleInput("p", 1, number, number, msgspec.msgpack.encode(reading)), reading, number)
+        results += running_rule.take(
+            RuleInput("p", 1, number, number, msgspec.msgpack.encode(reading)), reading, number
+        )
     by_key = {name: [one.what for one in results if key_values(one.key) == (name,)] for name in ("quiet", "noisy")}
     assert by_key["quiet"] == ["entered"]
     assert by_key["noisy"].count("full") > 2, "each overflow is reported"
@@ -139,8 +141,8 @@ def test_large_clients_leave_space_for_a_small_one() -> None:
 def test_a_small_client_stays_exact_while_large_ones_are_at_the_limit(rule) -> None:
     point = RuleBudget(10**6, 12_800_000)
     point.add(0, 12_800_000 * 7 // 8)
-    fold = RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 10**6, point))
-    assert [one for results in feed(fold, 400, key_count=1) for one in results] == []
+    running_rule = RunningRule(parse_rule(rule), START_US, budget=RuleBudget(10**6, 10**6, point))
+    assert [one for results in feed(running_rule, 400, key_count=1) for one in results] == []
 
 
 def test_many_small_clients_stay_within_the_limit_of_the_connection_point() -> None:
@@ -159,8 +161,8 @@ def test_many_small_clients_stay_within_the_limit_of_the_connection_point() -> N
     [("silent 1d per id", RuleLimits(keys=5), 5), ("only x < 0 ordered", RuleLimits(parts=5), 5)],
 )
 def test_a_lasting_overflow_is_reported_each_minute_with_a_count(rule, limits, first) -> None:
-    fold = RunningRule(parse_rule(rule), START_US, limits)
-    notices = [one for results in feed(fold, 130) for one in results]
+    running_rule = RunningRule(parse_rule(rule), START_US, limits)
+    notices = [one for results in feed(running_rule, 130) for one in results]
     seen = [((one.at_us - START_US) // SECOND, one.values["count"]) for one in notices]
     assert seen == [(first, 1), (first + 60, 60), (first + 120, 60)]
 
@@ -192,10 +194,10 @@ def test_a_last_value_is_forgotten_only_when_space_is_short_and_with_a_notice() 
 
 
 def test_a_key_is_evicted_without_a_notice_once_its_window_is_empty() -> None:
-    fold = RunningRule(parse_rule("show sum(x) within 30d per k"), START_US)
-    list(feed(fold, 1))
-    assert (fold.advance(START_US + 29 * DAY * SECOND), len(fold.rows)) == ([], 1)
-    assert (fold.advance(START_US + 31 * DAY * SECOND), len(fold.rows)) == ([], 0)
+    running_rule = RunningRule(parse_rule("show sum(x) within 30d per k"), START_US)
+    list(feed(running_rule, 1))
+    assert (running_rule.advance(START_US + 29 * DAY * SECOND), len(running_rule.rows)) == ([], 1)
+    assert (running_rule.advance(START_US + 31 * DAY * SECOND), len(running_rule.rows)) == ([], 0)
 
 
 def test_the_many_small_clients_of_one_user_leave_a_share_to_another_user() -> None:
@@ -206,8 +208,8 @@ def test_the_many_small_clients_of_one_user_leave_a_share_to_another_user() -> N
             client.add(1, 10_000)
     assert point.size == 1_280_000
     other = RuleBudget(10**6, 300_000, point, "ana")
-    fold = RunningRule(parse_rule("when x > 0 per k"), START_US, budget=other)
-    assert [one.what for results in feed(fold, 1) for one in results] == ["entered"]
+    running_rule = RunningRule(parse_rule("when x > 0 per k"), START_US, budget=other)
+    assert [one.what for results in feed(running_rule, 1) for one in results] == ["entered"]
     other.add(0, 160_000)
     assert (other.has_capacity, other.fill > 1) == (False, True)
 

@@ -43,13 +43,13 @@ def path_of(format: int) -> Path:
     return Path(__file__).with_name(f"saved_format_{format}.json")
 
 
-def feed(fold, seconds):
+def feed(running_rule, seconds):
     """Feed the fold one reading at each of these seconds and return the rule's results."""
     told = []
     for second in seconds:
-        attributes = {"k": "ab"[second % 2], "x": second * 7 % 10} | ({"t": second} if fold.query.at else {})
-        told += fold.advance((second - 2) * SECOND)
-        told += fold.take(arrival_of(second, second, attributes), attributes, second * SECOND)
+        attributes = {"k": "ab"[second % 2], "x": second * 7 % 10} | ({"t": second} if running_rule.query.at else {})
+        told += running_rule.advance((second - 2) * SECOND)
+        told += running_rule.take(arrival_of(second, second, attributes), attributes, second * SECOND)
     return told
 
 
@@ -77,13 +77,13 @@ ONE_CLOCK = {
 
 def with_one_clock(rule, now_us):
     saved = msgspec.json.decode(Path(__file__).with_name("saved_one_clock.json").read_bytes(), type=Saved)
-    fold = RunningRule(parse_rule(rule), now_us)
-    recorder = RuleRecorder(fold)
+    running_rule = RunningRule(parse_rule(rule), now_us)
+    recorder = RuleRecorder(running_rule)
     recorder.read(saved[rule])
-    fold.pause(now_us - 60 * SECOND, now_us)
+    running_rule.pause(now_us - 60 * SECOND, now_us)
     removed, written = recorder.take()
     disk = {one[:2]: one for one in (*(one for one in saved[rule] if one[0] not in removed), *written)}
-    upgraded = RunningRule(fold.query, now_us)
+    upgraded = RunningRule(running_rule.query, now_us)
     RuleRecorder(upgraded).read(sorted(disk.values()))
     return upgraded
 
@@ -96,19 +96,19 @@ def test_keys_that_shared_a_clock_follow_it_until_their_next_reading(rule, expec
 
 
 def test_an_upgrade_makes_no_live_key_silent() -> None:
-    fold = with_one_clock("silent 5s per k at t", 67 * SECOND)
+    running_rule = with_one_clock("silent 5s per k at t", 67 * SECOND)
     for key in "ab":
         attributes = {"k": key, "t": 67}
-        assert fold.take(arrival_of(67, 67, attributes), attributes, 67 * SECOND) == []
-    assert changes(fold.advance(80 * SECOND)) == ["silent 72", "silent 72"]
+        assert running_rule.take(arrival_of(67, 67, attributes), attributes, 67 * SECOND) == []
+    assert changes(running_rule.advance(80 * SECOND)) == ["silent 72", "silent 72"]
 
 
 def records_of(rule: str) -> list[RuleRecord]:
     """Return the records of a fold that was saved before and after its last reading."""
-    fold = RunningRule(parse_rule(rule), 0)
-    recorder, disk = RuleRecorder(fold), {}
+    running_rule = RunningRule(parse_rule(rule), 0)
+    recorder, disk = RuleRecorder(running_rule), {}
     for seconds in (range(SAVED - 1), [SAVED - 1]):
-        feed(fold, seconds)
+        feed(running_rule, seconds)
         removed, written = recorder.take()
         disk = {place: one for place, one in disk.items() if place[0] not in removed} | {
             one[:2]: one for one in written

@@ -62,12 +62,12 @@ def test_a_fire_lasts_while_one_sensor_burns() -> None:
 )
 def test_readings_that_overtake_each_other(ordered: str, expected: list[str]) -> None:
     """Readings arrive in the order 1, 3, 2, 4. Only an `ordered` rule sees the transition at time 3."""
-    fold = RunningRule(parse_rule(f"when temp > 10 until temp <= 10 per all {ordered}"), 0)
+    running_rule = RunningRule(parse_rule(f"when temp > 10 until temp <= 10 per all {ordered}"), 0)
     temps = {1: 9, 2: 11, 3: 9, 4: 12}
     told = []
     for time in (1, 3, 2, 4):
-        told += fold.take(arrival_of(time, time, {"temp": temps[time]}), {"temp": temps[time]}, 4 * SECOND)
-    told += fold.advance(10 * SECOND)
+        told += running_rule.take(arrival_of(time, time, {"temp": temps[time]}), {"temp": temps[time]}, 4 * SECOND)
+    told += running_rule.advance(10 * SECOND)
     assert numbers(told) == expected
 
 

@@ -42,7 +42,7 @@ FORMAT: Final = 2
 RETIRED_TIMEOUT_S: Final = 2.0
 FRESH_S = 2.0
 """Minimum time between two updates of an index."""
-PATIENCE_S = 0.3
+WAIT_LIMIT_S = 0.3
 """How long the first requests after a pause wait for the update, before they are answered from the index as it is."""
 
 
@@ -104,10 +104,10 @@ class Directory:
         idle_s = self.used_s - self._updated_s
         if self._updating is None or (self._updating.done() and idle_s >= FRESH_S):
             self._updating = asyncio.create_task(self._update())
-            self._patient_until_s = self.used_s + PATIENCE_S * (idle_s > 3 * FRESH_S)
+            self._patient_until_s = self.used_s + WAIT_LIMIT_S * (idle_s > 3 * FRESH_S)
 
     async def refresh(self) -> None:
-        """Start an update if one is due. After a pause, wait up to PATIENCE_S for it."""
+        """Start an update if one is due. After a pause, wait up to WAIT_LIMIT_S for it."""
         self.start_update()
         if self._updating is not None and self._patient_until_s > self.used_s:
             await asyncio.wait([self._updating], timeout=self._patient_until_s - self.used_s)

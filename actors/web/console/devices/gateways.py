@@ -8,7 +8,7 @@ import secrets
 import time
 
 from actors.clients.service_login import internal_client
-from actors.web.console.devices.directory import PATIENCE_S, Directory, kept_since_s
+from actors.web.console.devices.directory import WAIT_LIMIT_S, Directory, kept_since_s
 from actors.web.console.devices.index import DeviceIndex
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -35,7 +35,7 @@ class Gateways:
         self._wanted_s = time.monotonic()
         self._wanted.set()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_LIMIT_S):
                 await self._answered.wait()
         return self._connected
 

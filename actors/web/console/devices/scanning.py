@@ -101,7 +101,7 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
 
 
 def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
-    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `cluster/payloads/device_messages.py`.
+    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `device_messages.py`.
 
     A row without any name is listed under its publisher.
     """

@@ -17,7 +17,7 @@ from msgspec import Meta
 from actors.process.priority import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.devices.charts import DeviceChart, csv_of, is_drawable, not_charted, usefulness
-from actors.web.console.devices.directory import PATIENCE_S, Directory, folder_of, kept_since_s
+from actors.web.console.devices.directory import WAIT_LIMIT_S, Directory, folder_of, kept_since_s
 from actors.web.console.devices.gateways import Gateways
 from actors.web.console.devices.index import PAGE_ROWS, ROWS_MAX, VALUES_MAX, Device, DeviceIndex, Order, Search
 from actors.web.console.devices.lookup import DeviceLookup
@@ -330,7 +330,7 @@ class DevicesScreen:
         problems = []
         if caller.is_operator and (topic := document["message"]["topic"]):
             with contextlib.suppress(KittiwakeError, TimeoutError):  # the page's header shows that failure
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(WAIT_LIMIT_S):
                     report = await self._watch.payloads()
                 problems = [one for one in (*report["samples"], *report["incomplete"]) if one["topic"] == topic]
         return document | {

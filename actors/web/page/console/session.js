@@ -2,7 +2,7 @@
 
 import { storedToken, storeToken } from "../account.js";
 
-const PATIENCE_MS = 30_000;
+const WAIT_LIMIT_MS = 30_000;
 
 export const session = {
   token: storedToken(),
@@ -36,7 +36,7 @@ export async function documentOf(response) {
 export async function ask(name, body = {}) {
   const token = session.token;
   try {
-    const response = await post(name, body, AbortSignal.timeout(PATIENCE_MS));
+    const response = await post(name, body, AbortSignal.timeout(WAIT_LIMIT_MS));
     const answer = await documentOf(response);
     if (response.status === 403 && "users" in answer && token === session.token) session.denied = answer;
     return answer;

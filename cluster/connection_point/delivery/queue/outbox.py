@@ -55,7 +55,7 @@ from cluster.language.queue_policy import (
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, Column
 
-__all__ = ["REASONS", "Chunk", "Outbox", "Position"]
+__all__ = ["REASONS", "Chunk", "MemoryQueue", "Position"]
 
 REASONS = (DROP_OLDEST, DROP_NEWEST, LATEST_PER_KEY)
 """The reasons for which an outbox drops notifications."""

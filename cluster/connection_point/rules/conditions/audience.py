@@ -133,7 +133,7 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
     return chunk if all(kept) else chunk.with_hits(np.array(kept))
 
 
-def addressed_valid(
+def addressed_retained(
     session: Session, number: int, publications: list[RetainedPublication]
 ) -> list[RetainedPublication]:
     """Return the retained publications without the results and records that the subscription must not receive."""

@@ -1,29 +1,29 @@
 """Gives some keys of a condition's part (`conditions/parts.py`), with their state, to a new part at another connection
 point.
 
-To its receiver, the new part is a migrating durable session (`migration/session_receiver.py`). The giver goes through
+To its receiver, the new part is a migrating durable session (`migration/session_receiver.py`). The donor goes through
 these stages:
 
-    bringing   The receiver subscribes for the keys, and buffers their readings. The giver still processes them.
+    bringing   The receiver subscribes for the keys, and buffers their readings. The donor still processes them.
     held       The receiver has confirmed. The coordinator is asked for a view change, which serves as a barrier.
     flushing   That view change has begun.
     flushed    It has ended, so the receiver has every reading that is not here yet.
-    handing    One disk write, the *cut*, removes the keys from the rule, narrows the giver's buckets, and stores the
-               keys' state with the publishers' watermarks. Behind the output gate, the giver then stops the moved
+    handing    One disk write, the *cut*, removes the keys from the rule, narrows the donor's buckets, and stores the
+               keys' state with the publishers' watermarks. Behind the output gate, the donor then stops the moved
                keys' readings, and offers their state to the receiver until the receiver has stored it. The receiver
                skips the buffered readings up to the watermarks.
-    taken      The coordinator is asked to list the new part. The giver deletes its copy once the part is listed.
+    taken      The coordinator is asked to list the new part. The donor deletes its copy once the part is listed.
 
 Before the cut, a recovery or a departure cancels the division, and the coordinator proposes it again. A new attempt
 starts with an empty buffer, because the old one may lack readings that will be retransmitted. After the cut, the
 division completes despite any crash.
 
 The hard case is the order of one key's results, which now have two publishers. The new part queues its results, and
-publishes none until the coordinator has recorded that the giver's results up to the cut are acknowledged. That may
-take long, so it is reported by whichever connection point has the giver by then.
+publishes none until the coordinator has recorded that the donor's results up to the cut are acknowledged. That may
+take long, so it is reported by whichever connection point has the donor by then.
 
-Neither the giver nor the new part migrates between the cut and the coordinator's listing of the new part. Otherwise a
-restarted giver would not know whether the new part had migrated or had never arrived, and could create it twice.
+Neither the donor nor the new part migrates between the cut and the coordinator's listing of the new part. Otherwise a
+restarted donor would not know whether the new part had migrated or had never arrived, and could create it twice.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ from cluster.rules.keys import ALL_BUCKETS
 from cluster.wire.sequences import Watermarks
 
 RECORD_KEY: Final = b"g"
-"""The key of the giver's rule record that holds a `DivisionCut`."""
+"""The key of the donor's rule record that holds a `DivisionCut`."""
 KEYS_AT_ONCE = 50_000
 """The approximate maximum of keys per division, which limits how long both connection points pause.
 
@@ -88,7 +88,7 @@ _encode = msgspec.msgpack.encode
 
 
 class DivisionCut(msgspec.Struct, array_like=True):
-    """What a giver stores until the new part is listed."""
+    """What a donor stores until the new part is listed."""
 
     part: Part
     receiver: int
@@ -96,12 +96,12 @@ class DivisionCut(msgspec.Struct, array_like=True):
     session: bytes = b""
     """The new session's `SavedState`."""
     marks: list[tuple[str, int, int]] = []
-    fold: bytes = b""
+    rule_state: bytes = b""
 
 
 @dataclass(slots=True)
 class _Division:
-    folded: RuleSubscription[Session]
+    subscription: RuleSubscription[Session]
     cut: DivisionCut
     stage: Literal["bringing", "held", "flushing", "flushed", "handing", "taken"] = "bringing"
     offer: Literal["due", "sent", "accepted"] = "due"
@@ -115,7 +115,7 @@ class _Division:
 
     @property
     def client_id(self) -> str:
-        return part_id(part_of(self.folded.session.client_id)[0], self.cut.part.number)
+        return part_id(part_of(self.subscription.session.client_id)[0], self.cut.part.number)
 
 
 def buckets_of(session: Session) -> int:
@@ -141,7 +141,7 @@ class Divisions:
         watermarks: Watermarks,
         resident_sessions: ResidentSessions,
         changes: PendingChanges,
-        folds: RuleRunner,
+        rule_runner: RuleRunner,
     ) -> None:
         self._threshold = threshold
         self._membership = membership
@@ -152,17 +152,17 @@ class Divisions:
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
         self._changes = changes
-        self._folds = folds
+        self._rule_runner = rule_runner
         self.definitions: Mapping[str, Definition] = {}
-        self.underway: dict[str, _Division] = {}
-        """The divisions, by the client id of their giver."""
+        self.pending: dict[str, _Division] = {}
+        """The divisions, by the client id of their donor."""
         channel.on_restart.append(self._offer_again)
 
     def restore(self, recovered: Recovered) -> list[tuple[int, int, DivisionCut]]:
         """Remove the cuts from the rules' stored records, and return them for `resume`."""
         found = []
         for saved in recovered.sessions:
-            for number, records in saved.folds.items():
+            for number, records in saved.rule_states.items():
                 for place in [place for place, record in enumerate(records) if record[0] == RECORD_KEY]:
                     found.append(
                         (saved.session, number, msgspec.msgpack.decode(records.pop(place)[2], type=DivisionCut))
@@ -172,9 +172,11 @@ class Divisions:
     def resume(self, cuts: list[tuple[int, int, DivisionCut]], away_since_us: int) -> None:
         """Continue the divisions that were cut before a restart. The rules must have been restored."""
         for session, number, cut in cuts:
-            folded = self._table.sessions[session].folds[number]
-            folded.is_dividing = True
-            self.underway[folded.session.client_id] = _Division(folded, cut, "handing", away_since_us=away_since_us)
+            subscription = self._table.sessions[session].rule_subscriptions[number]
+            subscription.is_dividing = True
+            self.pending[subscription.session.client_id] = _Division(
+                subscription, cut, "handing", away_since_us=away_since_us
+            )
 
     # The list of parts ------------------------------------------------------------------------------------------------
 
@@ -193,7 +195,7 @@ class Divisions:
     def holds_sessions(self) -> bool:
         """Whether a session is between a cut and its listing, so that no session may migrate."""
         sessions = (self._table.sessions[one.number] for one in self._resident_sessions)
-        return bool(self.underway) or any(one.is_condition and self.listed(one) is None for one in sessions)
+        return bool(self.pending) or any(one.is_condition and self.listed(one) is None for one in sessions)
 
     def look_at(self, session: Session) -> None:
         """Report what the coordinator must know about a running condition's session. Called periodically."""
@@ -201,22 +203,30 @@ class Divisions:
         if definition is None or view is None:
             return
         if not definition.parts and len(view.connection_points) == 1:
-            for folded in session.folds.values():
-                folded.seen = None
+            for subscription in session.rule_subscriptions.values():
+                subscription.seen = None
             return
         number = part_of(session.client_id)[1]
         for part in definition.parts:
-            if part.giver == number and session.as_durable.upto >= part.position:
-                self._journal.close_gate()  # or a crash would repeat the giver's results after the new part's
+            if part.donor == number and session.as_durable.upto >= part.position:
+                self._journal.close_gate()  # or a crash would repeat the donor's results after the new part's
                 self._report(definition, "published", part)
-        for folded in session.folds.values():
-            folded.is_part = bool(definition.parts)
-            if definition.parts or self._threshold is None or why_undivided(definition) or folded.fold is None:
-                folded.seen = None
+        for subscription in session.rule_subscriptions.values():
+            subscription.is_part = bool(definition.parts)
+            if (
+                definition.parts
+                or self._threshold is None
+                or why_undivided(definition)
+                or subscription.running_rule is None
+            ):
+                subscription.seen = None
                 continue
             # An alarm has no state for a quiet key, so the keys of the readings are counted too.
-            seen = folded.seen = folded.seen or set()
-            if max(len(seen), len(folded.fold.rows), len(folded.fold.clocks)) >= self._threshold:
+            seen = subscription.seen = subscription.seen or set()
+            if (
+                max(len(seen), len(subscription.running_rule.rows), len(subscription.running_rule.clocks))
+                >= self._threshold
+            ):
                 self._report(definition, "large", Part(0, ALL_BUCKETS))
 
     def _report(
@@ -227,31 +237,36 @@ class Divisions:
     # Before the cut ---------------------------------------------------------------------------------------------------
 
     def begin(self, proposal: DividePart) -> None:
-        """Start the division that the coordinator proposes, unless it is outdated or the giver is busy."""
-        client_id = part_id(proposal.name, proposal.giver)
+        """Start the division that the coordinator proposes, unless it is outdated or the donor is busy."""
+        client_id = part_id(proposal.name, proposal.donor)
         durable = self._resident_sessions.find(client_id)
-        if durable is None or client_id in self.underway or self._membership.recovering:
+        if durable is None or client_id in self.pending or self._membership.recovering:
             return
         session = self._table.sessions[durable.number]
-        own, folded = buckets_of(session), next(iter(session.folds.values()), None)
+        own, subscription = buckets_of(session), next(iter(session.rule_subscriptions.values()), None)
         if generation_of(durable.instance) != proposal.generation or proposal.buckets & ~own:
             return
-        if folded is None or folded.fold is None or _is_replaying(folded, or_behind=False):
+        if subscription is None or subscription.running_rule is None or _is_replaying(subscription, or_behind=False):
             return
-        count = max(1, own.bit_count() * KEYS_AT_ONCE // max(1, len(folded.fold.rows), len(folded.fold.clocks)))
-        part = Part(proposal.number, first_buckets(proposal.buckets, min(count, own.bit_count())), proposal.giver)
-        division = self.underway[client_id] = _Division(
-            folded, DivisionCut(part, proposal.slot, self._changes.number())
+        count = max(
+            1,
+            own.bit_count()
+            * KEYS_AT_ONCE
+            // max(1, len(subscription.running_rule.rows), len(subscription.running_rule.clocks)),
+        )
+        part = Part(proposal.number, first_buckets(proposal.buckets, min(count, own.bit_count())), proposal.donor)
+        division = self.pending[client_id] = _Division(
+            subscription, DivisionCut(part, proposal.slot, self._changes.number())
         )
         self._advance(division)
 
     def cancel(self) -> None:
         """Cancel the divisions that are not cut yet."""
-        for division in [one for one in self.underway.values() if not one.is_cut]:
+        for division in [one for one in self.pending.values() if not one.is_cut]:
             self._drop(division)
 
     def _drop(self, division: _Division) -> None:
-        del self.underway[division.folded.session.client_id]
+        del self.pending[division.subscription.session.client_id]
         self._channel.send(division.cut.receiver, CancelMove(division.cut.handover, division.client_id))
 
     def view_change(self) -> None:
@@ -263,7 +278,7 @@ class Divisions:
         self._move_on("flushing", "flushed")
 
     def _move_on(self, stage: str, following: Literal["flushing", "flushed"]) -> None:
-        for division in self.underway.values():
+        for division in self.pending.values():
             if division.stage == stage:
                 division.stage = following
 
@@ -271,40 +286,44 @@ class Divisions:
 
     def step(self) -> None:
         """Cut at most one division in a round."""
-        for division in self.underway.values():
-            folded = division.folded
-            if division.stage == "flushed" and folded.fold is not None and not _is_replaying(folded, or_behind=True):
+        for division in self.pending.values():
+            subscription = division.subscription
+            if (
+                division.stage == "flushed"
+                and subscription.running_rule is not None
+                and not _is_replaying(subscription, or_behind=True)
+            ):
                 self._cut(division)
                 self._out.append(Again())
                 return
 
     def _cut(self, division: _Division) -> None:
-        folded, part = division.folded, division.cut.part
-        session, durable, number = folded.session, folded.session.as_durable, folded.number
+        subscription, part = division.subscription, division.cut.part
+        session, durable, number = subscription.session, subscription.session.as_durable, subscription.number
         marks = (self._watermarks if durable.marks is None else durable.marks).copy()
         for replay in session.subscriptions.replays.values():
             for origin, upto in replay.marks.items():
                 marks.raise_to(origin, upto)
         state = SavedState(
             division.client_id,
-            part_instance(durable.instance, part.number - (part.giver or 0)),
+            part_instance(durable.instance, part.number - (part.donor or 0)),
             durable.expires_s,
             max_deliver=0,  # the runner sets it
             next_position=FIRST_POSITION,
             upto=FIRST_POSITION - 1,
             settled=[],
             window=0,
-            untold={},
+            unreported={},
             name=durable.name,
             receives=durable.receives,
         )
-        division.stage, folded.is_dividing = "handing", True
+        division.stage, subscription.is_dividing = "handing", True
         division.cut = replace(
             division.cut,
             part=replace(part, position=durable.after() - RESERVED - 1),
             session=_encode(state),
             marks=[(*origin, upto) for origin, upto in marks.items() if upto],
-            fold=self._folds.divide(folded, part.buckets, _numbers_ahead(part)),
+            running_rule=self._rule_runner.divide(subscription, part.buckets, _numbers_ahead(part)),
         )
         policy = part_policy(buckets_of(session) & ~part.buckets)
         durable.save_subscription(number, durable.subscriptions[number]._replace(policy=policy))
@@ -314,14 +333,14 @@ class Divisions:
             self._hand(division)
 
     def _save(self, division: _Division) -> None:
-        folded, record = division.folded, (RECORD_KEY, 0, _encode(division.cut))
-        self._journal.write(SaveRule(folded.session.as_durable.number, folded.number, [], [record]))
+        subscription, record = division.subscription, (RECORD_KEY, 0, _encode(division.cut))
+        self._journal.write(SaveRule(subscription.session.as_durable.number, subscription.number, [], [record]))
 
     # The receiver and the coordinator ---------------------------------------------------------------------------------
 
     def _bring(self, division: _Division) -> None:
-        cut, number = division.cut, division.folded.number
-        held = division.folded.session.as_durable.subscriptions[number]
+        cut, number = division.cut, division.subscription.number
+        held = division.subscription.session.as_durable.subscriptions[number]
         # The state already includes the past that the condition began with.
         subscription = number, split_past(held.filter)[0].rstrip(), part_policy(cut.part.buckets), held.normal_form
         division.offer = "sent"
@@ -331,26 +350,30 @@ class Divisions:
         self._channel.send(cut.receiver, message)
 
     def _hand(self, division: _Division) -> None:
-        cut, folded = division.cut, division.folded
-        if division.away_since_us is not None and folded.fold is not None:
-            cut.fold = self._folds.after_outage(folded, cut.fold, division.away_since_us, _numbers_ahead(cut.part))
+        cut, subscription = division.cut, division.subscription
+        if division.away_since_us is not None and subscription.running_rule is not None:
+            cut.rule_state = self._rule_runner.after_outage(
+                subscription, cut.rule_state, division.away_since_us, _numbers_ahead(cut.part)
+            )
             division.away_since_us = None
             self._save(division)
-        folds = _encode({folded.number: MovedRule(RuleStatus(edits=folded.edits), cut.fold, [])})
+        rule_states = _encode(
+            {subscription.number: MovedRule(RuleStatus(edits=subscription.edits), cut.rule_state, [])}
+        )
         message = TransferSession(
-            cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, folds
+            cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, rule_states
         )
         self._channel.send(cut.receiver, message)
 
     def _offer_again(self, slot: int) -> None:
-        for division in self.underway.values():
+        for division in self.pending.values():
             if division.cut.receiver == slot:
                 division.offer = "due"
 
     def received(self, answer: AboutHandover) -> bool:
         """Handle a receiver's reply, and return whether it belongs to a division."""
         wanted = answer.handover, answer.client_id
-        division = next((one for one in self.underway.values() if (one.cut.handover, one.client_id) == wanted), None)
+        division = next((one for one in self.pending.values() if (one.cut.handover, one.client_id) == wanted), None)
         if division is None:
             return False
         if answer.word == "held" and division.offer == "sent":
@@ -371,19 +394,19 @@ class Divisions:
 
     def advance(self) -> None:
         """Repeat unanswered requests, and finish divisions. Called periodically, and with each list of definitions."""
-        for division in list(self.underway.values()):
+        for division in list(self.pending.values()):
             self._advance(division)
 
     def _advance(self, division: _Division) -> None:
-        folded, cut, view = division.folded, division.cut, self._membership.view
-        if folded.fold is None:  # the condition was removed, or has lost its state
+        subscription, cut, view = division.subscription, division.cut, self._membership.view
+        if subscription.running_rule is None:  # the condition was removed, or has lost its state
             self._drop(division)
-        elif (definition := self._definition(folded.session)) is None:
+        elif (definition := self._definition(subscription.session)) is None:
             pass
         elif division.is_cut and any(one.number == cut.part.number for one in definition.parts):
-            del self.underway[folded.session.client_id]
-            folded.is_dividing = False
-            self._journal.write(SaveRule(folded.session.as_durable.number, folded.number, [RECORD_KEY], []))
+            del self.pending[subscription.session.client_id]
+            subscription.is_dividing = False
+            self._journal.write(SaveRule(subscription.session.as_durable.number, subscription.number, [RECORD_KEY], []))
         elif view is None or self._membership.recovering:
             pass
         elif cut.receiver not in view.connection_points and not division.is_cut:
@@ -399,10 +422,10 @@ class Divisions:
 
 
 def _numbers_ahead(part: Part) -> int:
-    return (part.number - (part.giver or 0)) * NUMBERS_APART
+    return (part.number - (part.donor or 0)) * NUMBERS_APART
 
 
-def _is_replaying(folded: RuleSubscription[Session], *, or_behind: bool) -> bool:
+def _is_replaying(subscription: RuleSubscription[Session], *, or_behind: bool) -> bool:
     """Return whether a rule with `since` or `warm` reads stored publications, or has live ones left to process."""
-    replay = folded.session.subscriptions.replays.get(folded.number)
+    replay = subscription.session.subscriptions.replays.get(subscription.number)
     return replay is not None and (replay.is_behind if or_behind else not replay.is_live)

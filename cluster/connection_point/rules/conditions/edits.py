@@ -46,7 +46,9 @@ PERMISSIONS_KEPT = 8
 
 def receives_at(session: Session, definition: Definition, number: int) -> str:
     """Return the receive permission under which a condition's session has computed the result `number`."""
-    changes = [change for folded in session.folds.values() for change in folded.edits.permissions]
+    changes = [
+        change for subscription in session.rule_subscriptions.values() for change in subscription.edits.permissions
+    ]
     if not changes:
         return definition.first_receives or definition.receives
     return next((receives for first, receives in reversed(changes) if first <= number), UNRESTRICTED)
@@ -68,13 +70,13 @@ class ConditionEdits:
         self,
         limits: FilterLimits,
         clock: Clock,
-        folds: RuleRunner,
+        rule_runner: RuleRunner,
         changes: PendingChanges,
         moves: Callable[[Session], bool],
     ) -> None:
         self._limits = limits
         self._clock = clock
-        self._folds = folds
+        self._rule_runner = rule_runner
         self._changes = changes
         self._moves = moves
         self._converted: dict[int, int] = {}
@@ -87,64 +89,69 @@ class ConditionEdits:
             FilterError: Together with the definer's permission, the filter is too large or never true.
             RefusedError: The session has too many keys, so the condition must restart.
         """
-        folded = next(iter(session.folds.values()), None)
-        if folded is None or folded.fold is None or not definition.first_receives:
+        subscription = next(iter(session.rule_subscriptions.values()), None)
+        if subscription is None or subscription.running_rule is None or not definition.first_receives:
             return True
-        replay = session.subscriptions.replays.get(folded.number)
+        replay = session.subscriptions.replays.get(subscription.number)
         if replay is not None and not replay.is_live:
             return True  # the edit follows the replay, for which the changes of other conditions must not wait
         filter, query = _subscription_of(definition)
         assert query is not None, "a condition has a rule"
-        running = folded.filter, folded.fold.query.text, receives_at(session, definition, NEVER)
-        if running != (filter, query.text, _audience_of(definition)) and can_carry(folded.fold.query, query):
-            if not may_change or self._folds.away_since_us or is_migrating(folded) or self._moves(session):
+        running = subscription.filter, subscription.running_rule.query.text, receives_at(session, definition, NEVER)
+        if running != (filter, query.text, _audience_of(definition)) and can_carry(
+            subscription.running_rule.query, query
+        ):
+            if not may_change or self._rule_runner.away_since_us or is_migrating(subscription) or self._moves(session):
                 return False
-            if len(folded.fold.rows) > KEYS_AT_ONCE:
+            if len(subscription.running_rule.rows) > KEYS_AT_ONCE:
                 raise RefusedError(f"an edit keeps the state of at most {KEYS_AT_ONCE:,} keys in each part")
-            keys = self._converted.get(self._clock.now_ms, 0) + len(folded.fold.rows)
+            keys = self._converted.get(self._clock.now_ms, 0) + len(subscription.running_rule.rows)
             if keys > KEYS_AT_ONCE:
                 return False
             self._converted = {self._clock.now_ms: keys}
-            folded = self._apply(folded, definition, filter, query)
-        if folded.edits.recheck_until_us == NEVER:
+            subscription = self._apply(subscription, definition, filter, query)
+        if subscription.edits.recheck_until_us == NEVER:
             if session.subscriptions.unanswered:
                 return False
-            folded.edits = folded.edits._replace(recheck_until_us=self._clock.time_us + CLOCKS_US)
-            self._folds.store.changed(folded)
+            subscription.edits = subscription.edits._replace(recheck_until_us=self._clock.time_us + CLOCKS_US)
+            self._rule_runner.store.changed(subscription)
         return True
 
     def _apply(
         self, former: RuleSubscription[Session], definition: Definition, filter: str, query: ParsedRule
     ) -> RuleSubscription[Session]:
-        assert former.fold is not None, "the rule is running"
+        assert former.running_rule is not None, "the rule is running"
         session, number, durable = former.session, former.number, former.session.as_durable
         held, (recheck_until_us, permissions) = durable.subscriptions[number], former.edits
         normal_form, admits, keeps_history = held.normal_form, None, True
         if filter != former.filter:
             normal_form = encode_normal(read_filter(filter, self._limits).normal_form)
-            admits, keeps_history = partial(evaluate, accepted_tree(filter)), not combines_devices(former.fold.query)
+            admits, keeps_history = (
+                partial(evaluate, accepted_tree(filter)),
+                not combines_devices(former.running_rule.query),
+            )
             recheck_until_us = NEVER
         receives = receives_at(session, definition, NEVER)
         # Another permission has another audience: the former one needs the alarms' ends, and the new one their starts.
         restates = receives != _audience_of(definition)
         if restates and filter != former.filter:
             keeps_history &= restricted_attributes(definition.receives) <= per_attributes(definition)
-        state = CarriedState(former.fold, query, self._clock.time_us, admits, keeps_history=keeps_history)
+        state = CarriedState(former.running_rule, query, self._clock.time_us, admits, keeps_history=keeps_history)
 
         past = split_past(held.filter)[1]
         text = f"{filter}then {query.text} {'' if past is None else past.text}".rstrip()
         durable.save_subscription(number, held._replace(filter=text))
         self._changes.renew(session, number, normal_form)
-        self._folds.close(session, number)
-        folded = self._folds.begin(session, number, filter, query)
-        assert folded.fold is not None, "it has just begun"
+        self._rule_runner.close(session, number)
+        subscription = self._rule_runner.begin(session, number, filter, query)
+        assert subscription.running_rule is not None, "it has just begun"
         note = "the condition has stopped" if definition.is_stopped else "the condition was changed"
-        ends, starts = state.load(folded.fold, note=note, restates=restates)
+        ends, starts = state.load(subscription.running_rule, note=note, restates=restates)
         if restates:
-            change = folded.fold.emitted - len(starts) + 1, _audience_of(definition)
+            change = subscription.running_rule.emitted - len(starts) + 1, _audience_of(definition)
             permissions = (*(permissions or [(0, receives)]), change)[-PERMISSIONS_KEPT:]
-        folded.edits = LastEdits(recheck_until_us, permissions)
-        self._folds.schedule(folded)
+        subscription.edits = LastEdits(recheck_until_us, permissions)
+        self._rule_runner.schedule(subscription)
         if ends or starts:
-            self._folds.push(session, number, ends + starts)
-        return folded
+            self._rule_runner.push(session, number, ends + starts)
+        return subscription

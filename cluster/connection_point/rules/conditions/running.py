@@ -103,7 +103,7 @@ class RunningConditions:
         durable_sessions: DurableSessions,
         connections: Connections,
         login: Login,
-        validity: RetainedService,
+        retained: RetainedService,
         turns: Turns,
         endings: AlarmEndings,
         may_publish: Callable[[], bool],
@@ -125,7 +125,7 @@ class RunningConditions:
         self._durable_sessions = durable_sessions
         self._connections = connections
         self._login = login
-        self._validity = validity
+        self._retained = retained
         self._config = config
         self._turns = turns
         self._limits = ResultLimits(
@@ -182,9 +182,9 @@ class RunningConditions:
         """Return each condition's skipped readings, and how long none of its waiting results was acknowledged."""
         counts = Counter[str]()
         for session, definition in self._sessions():
-            for folded in session.folds.values():
-                counts[USED_GAUGE + definition.name] += folded.has_used
-                for reason, notice in folded.notices.items():
+            for subscription in session.rule_subscriptions.values():
+                counts[USED_GAUGE + definition.name] += subscription.has_used
+                for reason, notice in subscription.notices.items():
                     counts[f"{SKIPPED_GAUGE}{REASONS[reason]}:{definition.name}"] += notice.total
         return dict(+counts) | {  # of a condition's parts, the one that has stalled longest comes last
             STALLED_GAUGE + one.runner.definition.name: stalled_ms
@@ -204,7 +204,7 @@ class RunningConditions:
 
     def _is_up_to_date(self, session: Session, definition: Definition) -> bool:
         """Apply a condition's latest edit to one of its sessions if possible, and return whether it is in force."""
-        may_change = self._may_publish() and session.client_id not in self._divisions.underway
+        may_change = self._may_publish() and session.client_id not in self._divisions.pending
         try:
             return self._edits.follow(session, definition, may_change=may_change)
         except FilterError as error:
@@ -257,7 +257,7 @@ class RunningConditions:
         self._divisions.advance()
         self._follow_edits()
         self._has_unended = False
-        for origin in self._validity.store.origins(PUBLISHER_PREFIX):
+        for origin in self._retained.store.origins(PUBLISHER_PREFIX):
             name = origin[0].removeprefix(PUBLISHER_PREFIX)
             if self._is_gone(name, generation_of(origin[1])):
                 note = _note_on(self._definitions.get(name))
@@ -271,7 +271,7 @@ class RunningConditions:
     def _must_wait(self, session: Session) -> bool:
         """Return whether a new part's results could still overtake those of the part that had its keys before."""
         part = self._divisions.listed(session)
-        return part is None or part.giver is not None
+        return part is None or part.donor is not None
 
     def _confirm(self) -> None:
         """Report the definitions as in force once the obsolete alarms have ended, which lets their successors start."""

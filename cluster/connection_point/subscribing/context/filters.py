@@ -147,12 +147,12 @@ class ContextFilters:
 
     Args:
         context: The client's current values.
-        valid: The numbers of its subscriptions that receive retained publications (initial="valid").
+        wants_retained: The numbers of its subscriptions that receive retained publications (initial="valid").
     """
 
-    def __init__(self, context: Context, valid: set[int]) -> None:
+    def __init__(self, context: Context, wants_retained: set[int]) -> None:
         self._context = context
-        self.valid = valid
+        self.wants_retained = wants_retained
         self.unserved: set[int] = set()
         """The subscriptions that may still be owed retained publications that match the current `$name` values."""
         self.by_number: dict[int, ContextFilter] = {}
@@ -183,12 +183,12 @@ class ContextFilters:
         """
 
     @classmethod
-    def restored(cls, context: Context, valid: set[int], texts: Mapping[int, str]) -> ContextFilters | None:
+    def restored(cls, context: Context, wants_retained: set[int], texts: Mapping[int, str]) -> ContextFilters | None:
         """Rebuild the filters of a recovered or migrated durable session. Return None if none uses variables.
 
         The padding that the matchers have is unknown, so the next context change reindexes the filters.
         """
-        filters = cls(context, valid)
+        filters = cls(context, wants_retained)
         for number, text in texts.items():
             if names_in(text):
                 filter = filters._filter_of(filter_and_rule(text, WIDEST_LIMITS)[0], slack=False)
@@ -298,7 +298,7 @@ class ContextFilters:
             hits = self._matching(numbers[first : first + count], run[2], payload)
             first += count
             if hits:
-                for number in self.valid.intersection(hits):
+                for number in self.wants_retained.intersection(hits):
                     self._remember((number, run[0], run[1], sequence))
                 of_run.append(runs.setdefault(run, len(runs)))
                 sequences.append(sequence)
@@ -323,7 +323,7 @@ class ContextFilters:
         attributes = _decode_attributes(payload)
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
-    def takes_valid(self, number: int, one: RetainedPublication) -> bool:
+    def takes_retained(self, number: int, one: RetainedPublication) -> bool:
         """Return whether to deliver a retained publication: it matches the current values and was not delivered
         before.
         """

@@ -100,11 +100,11 @@ class ContextSwitching:
         limits: FilterLimits,
         changes: PendingChanges,
         barrier: MatcherBarrier,
-        validity: RetainedService,
+        retained: RetainedService,
         filter_work: FilterWork,
         filter_parsing: FilterParsing,
         client_departure: ClientDeparture,
-        folds: RuleRunner,
+        rule_runner: RuleRunner,
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -114,11 +114,11 @@ class ContextSwitching:
         self._limits = limits
         self._changes = changes
         self._barrier = barrier
-        self._validity = validity
+        self._retained = retained
         self._filter_work = filter_work
         self._filter_parsing = filter_parsing
         self._client_departure = client_departure
-        self._folds = folds
+        self._rule_runner = rule_runner
         self._busy: dict[int, ContextRequests] = {}
         """The sessions that have pending context changes, in round-robin order."""
 
@@ -142,18 +142,18 @@ class ContextSwitching:
         template = _template_of(session, number, parsed)
         return None if template is None else _filters_of(session).checked(template, session.permission, self._limits)
 
-    def open(self, session: Session, number: int, filter: ContextFilter, *, valid: bool, again: bool) -> None:
+    def open(self, session: Session, number: int, filter: ContextFilter, *, wants_retained: bool, again: bool) -> None:
         """Activate a filter with context variables that has just been sent to the matchers.
 
         Args:
-            valid: The subscription is new and has initial="valid".
+            wants_retained: The subscription is new and has initial="valid".
             again: The subscription was open on an earlier connection.
         """
         filters = _filters_of(session)
         filters.add(number, filter)
-        if valid:
-            filters.valid.add(number)
-        if valid and again and session.durable is None and number not in session.folds:
+        if wants_retained:
+            filters.wants_retained.add(number)
+        if wants_retained and again and session.durable is None and number not in session.rule_subscriptions:
             # The client drops publications that it received on the earlier connection, possibly under other values or
             # subscriptions. So the next change resends all retained matches, and the client deduplicates them.
             filters.unserved.add(number)
@@ -163,7 +163,7 @@ class ContextSwitching:
         """Remove a subscription's filter after the matchers have confirmed that it is closed."""
         if session.context_filters is not None:
             session.context_filters.remove(number)
-            session.context_filters.valid.discard(number)
+            session.context_filters.wants_retained.discard(number)
             session.context_filters.unserved.discard(number)
 
     def is_locked(self, session: Session) -> bool:
@@ -230,7 +230,7 @@ class ContextSwitching:
         filters = _filters_of(session)
         singly = 0  # requests left to retry one by one after a merged change was rejected
         while waiting:
-            while not filters.valid.isdisjoint(session.subscriptions.serving):
+            while not filters.wants_retained.isdisjoint(session.subscriptions.serving):
                 yield WAIT
             connection = session.connection
             taken = [waiting.popleft() for _ in range(1 if singly else len(waiting))]
@@ -330,18 +330,20 @@ class ContextSwitching:
     def _switch(self, session: Session, filters: ContextFilters, change: ContextChange) -> None:
         if filters.unserved and session.durable is None:
             filters.forget_had(filters.unserved)
-        valid = filters.unserved | {number for one in change.exact for number in one.users & filters.valid}
-        for number in sorted(valid & session.subscriptions.held.keys()):
-            self._give_valid(session, filters, number)
+        wants_retained = filters.unserved | {
+            number for one in change.exact for number in one.users & filters.wants_retained
+        }
+        for number in sorted(wants_retained & session.subscriptions.held.keys()):
+            self._give_retained(session, filters, number)
         filters.switch(change.exact, change.filed, self._clock.time_us)
         if change.filings:
             filters.distrust(change.filings, self._clock.time_us + CLOCKS_US)
         session.context.clear()  # update in place, because the session's rules hold a reference to this dict
         session.context.update(change.context)
-        self._folds.context_changed(session)
+        self._rule_runner.context_changed(session)
         session.queue.save()
 
-    def _give_valid(self, session: Session, filters: ContextFilters, number: int) -> None:
+    def _give_retained(self, session: Session, filters: ContextFilters, number: int) -> None:
         """Start fetching retained publications for a subscription. Called just before the new values take effect."""
         subscriptions, filter = session.subscriptions, filters.by_number[number]
         if number in session.queue.aside:
@@ -360,7 +362,7 @@ class ContextSwitching:
             subscriptions.serving[number] = subscriptions.initials[number] = initial
             # send before Done, so that the SDK's `caught_up` waits
             self._out.write(session, frame_of(number, [], last=False))
-        self._validity.searches.ask(session.key & SESSION_MASK, initial)
+        self._retained.searches.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
         """Finish a variable update by removing the unneeded version of each filter from the matchers.
@@ -406,6 +408,6 @@ def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> T
 
 def _filters_of(session: Session) -> ContextFilters:
     if session.context_filters is None:
-        valid = set() if session.durable is None else session.durable.share_context_valid()
-        session.context_filters = ContextFilters(session.context, valid)
+        wants_retained = set() if session.durable is None else session.durable.share_context_retained()
+        session.context_filters = ContextFilters(session.context, wants_retained)
     return session.context_filters

@@ -78,7 +78,7 @@ async def test_an_upstream_that_keeps_its_id_and_loses_retained_values_gets_them
                 await sensor.publish({"n": 0})
                 assert (await take(readings, 1))[0].attributes["n"] == 0
                 await status_when(path, lambda one: not one["up"]["numbered"])
-            return len(city.supervisor.connection_points[0].handler.machine.parts.validity.store)
+            return len(city.supervisor.connection_points[0].handler.machine.parts.retained.store)
 
     folder = tmp_path / "city"
     async with edge_broker(folder):

@@ -38,11 +38,11 @@ async def acceptor() -> AsyncIterator[tuple[Acceptor, int]]:
         one.close()
 
 
-async def greeted(port: int, patience_s: float = 5.0) -> bool:
-    """Return whether a new connection is accepted within `patience_s`."""
+async def greeted(port: int, timeout_s: float = 5.0) -> bool:
+    """Return whether a new connection is accepted within `timeout_s`."""
     reader, writer = await asyncio.open_connection(LOOPBACK, port)
     try:
-        async with asyncio.timeout(patience_s):
+        async with asyncio.timeout(timeout_s):
             return await reader.readexactly(5) == b"hello"
     except TimeoutError:
         return False

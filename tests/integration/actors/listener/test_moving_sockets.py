@@ -128,12 +128,12 @@ async def test_disconnected_devices_return_to_their_taker_through_any_connection
         for number in range(12):
             await device_of(cluster, f"device-{number}")
         await cluster.admin.scale(connection_points=3)
-        giver = cluster.point(0).parts
-        for connection in giver.table.connections.values():
+        donor = cluster.point(0).parts
+        for connection in donor.table.connections.values():
             connection.is_passable = False  # as with TLS
-        giver.client_moves.move(list(giver.table.sessions.values()), 2, "")
+        donor.client_moves.move(list(donor.table.sessions.values()), 2, "")
         shells = [cluster.shells[Peer(CONNECTION_POINT, slot)] for slot in (0, 1)]
-        await until(lambda: not giver.table.sessions and all(one.clients.moving._diverted for one in shells))
+        await until(lambda: not donor.table.sessions and all(one.clients.moving._diverted for one in shells))
         for number in range(12):
             await device_of(cluster, f"device-{number}")
         assert cluster.point(2).gauges()["sessions"] == 12

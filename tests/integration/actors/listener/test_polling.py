@@ -13,7 +13,7 @@ from actors.listener import gathering, polling
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import WebRules
 from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientReads
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import WAIT_LIMIT_S, until
 
 pytestmark = pytest.mark.skipif(not polling.IS_AVAILABLE, reason="needs epoll")
 
@@ -32,7 +32,7 @@ class Port:
             self.log.append((one.connection, one.data if isinstance(one, ClientBytes) else type(one)))
 
     async def connect(self):
-        self.devices.append(socket.create_connection(self.address, PATIENCE_S))
+        self.devices.append(socket.create_connection(self.address, WAIT_LIMIT_S))
         self.devices[-1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         await until(lambda: (len(self.devices), ClientConnected) in self.log)
 

@@ -346,7 +346,7 @@ async def test_a_login_forwarded_during_a_recovery_waits_until_its_home_knows_th
         await cluster.set_users(USERS)
         home, front = Peer(CONNECTION_POINT, 0), cluster.point(1)
         await leave_session(cluster, 0, client_id="ann/lab", user="ann", password=SECRET)
-        former, delayed, take = cluster.point(0), [], PeerMessages.take
+        former, delayed, take = cluster.point(0), [], PeerMessages.handle
 
         def delay_the_users(messages, peer, message):
             if isinstance(message, Users | Serve) and messages is not front._peer_messages:
@@ -354,7 +354,7 @@ async def test_a_login_forwarded_during_a_recovery_waits_until_its_home_knows_th
             else:
                 take(messages, peer, message)
 
-        monkeypatch.setattr(PeerMessages, "take", delay_the_users)
+        monkeypatch.setattr(PeerMessages, "handle", delay_the_users)
         await cluster.die(home)
         await until(lambda: len(delayed) == 2 and not front.parts.membership.recovering)
         assert cluster.point(0) is not former

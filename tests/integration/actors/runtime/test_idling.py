@@ -33,7 +33,7 @@ async def test_input_ends_idling_and_finds_the_clock_up_to_date(tmp_path, monkey
         now_ms = time.monotonic_ns() // 1_000_000
         point.dispatch(ClientClosed(10**6))
         assert not point._idle_ticks
-        assert point.handler.machine.parts.folds._clock.now_ms >= now_ms
+        assert point.handler.machine.parts.rule_runner._clock.now_ms >= now_ms
         await client.publish({"n": 1})
         assert (await anext(subscription)).attributes == {"n": 1}
 
@@ -44,9 +44,9 @@ async def test_near_deadlines_need_ticks(tmp_path):
         machine = broker.supervisor.connection_points[0].handler.machine
         await client.subscribe("exists n", per="device", silent=60)
         await client.publish({"n": 1, "device": "a"})
-        await until(lambda: machine.parts.folds._due)
+        await until(lambda: machine.parts.rule_runner._due)
         assert not machine.needs_ticks()
-        machine.parts.folds._clock.time_us += 62_000_000
+        machine.parts.rule_runner._clock.time_us += 62_000_000
         assert machine.needs_ticks()
         assert not broker.coordinator.needs_ticks()
         shared = broker.coordinator._shared

@@ -19,13 +19,13 @@ from cluster.errors import ConfigError
 from tests.support.brokers.edge import edge_broker
 from tests.support.kafka_stand_in import producer_class
 from tests.support.sinks import letters, notification, publish, running
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import WAIT_LIMIT_S, until
 
 
 @pytest.mark.full
 def test_records_arrive_in_order_for_each_key(tmp_path):
     mock = Producer({"test.mock.num.brokers": 3, "log_level": 0})
-    metadata = mock.list_topics("readings", timeout=PATIENCE_S)
+    metadata = mock.list_topics("readings", timeout=WAIT_LIMIT_S)
     servers = ",".join(f"{one.host}:{one.port}" for one in metadata.brokers.values())
     options = {"message.max.bytes": 1000, "queue.buffering.max.messages": 100}
     settings = {"servers": servers, "topic": "readings", "key": "truck-{truck}", "options": options}
@@ -42,7 +42,7 @@ def test_records_arrive_in_order_for_each_key(tmp_path):
         consumer.assign(
             [TopicPartition("readings", one, OFFSET_BEGINNING) for one in metadata.topics["readings"].partitions]
         )
-        records = consumer.consume(300, PATIENCE_S)
+        records = consumer.consume(300, WAIT_LIMIT_S)
     assert len({dict(one.headers())["id"] for one in records}) == 300
     for truck in range(5):
         own = [json.loads(one.value())["n"] for one in records if one.key() == b"truck-%d" % truck]
@@ -66,7 +66,7 @@ def test_an_unreachable_cluster_is_a_failure_to_retry():
 @pytest.mark.slow
 def test_a_missing_topic_is_named():
     mock = Producer({"test.mock.num.brokers": 1, "log_level": 0})
-    (broker,) = mock.list_topics(timeout=PATIENCE_S).brokers.values()
+    (broker,) = mock.list_topics(timeout=WAIT_LIMIT_S).brokers.values()
     settings = KafkaSink(f"{broker.host}:{broker.port}", "missing", options={"allow.auto.create.topics": False})
 
     async def scenario():

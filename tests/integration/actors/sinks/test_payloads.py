@@ -11,7 +11,7 @@ from actors.sinks.postgres import PostgresDestination
 from cluster.config.sinks import KafkaSink, PostgresSink
 from cluster.wire.content import payload_attributes
 from tests.support.sinks import notification, query
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 PAYLOADS = [b"21.70", b"\xff\x00\\x", b""]
 
@@ -36,9 +36,9 @@ def test_postgres_gets_the_bytes_by_copy_and_by_insert(store_url, table):
 @pytest.mark.full
 def test_a_kafka_record_is_the_payload_or_else_the_attributes():
     mock = Producer({"test.mock.num.brokers": 1, "log_level": 0})
-    metadata = mock.list_topics("t", timeout=PATIENCE_S)
+    metadata = mock.list_topics("t", timeout=WAIT_LIMIT_S)
     servers = ",".join(f"{one.host}:{one.port}" for one in metadata.brokers.values())
     asyncio.run(write(KafkaDestination("a", KafkaSink(servers, "t", payload=True))))
     with contextlib.closing(Consumer({"bootstrap.servers": servers, "group.id": "test"})) as consumer:
         consumer.assign([TopicPartition("t", one, OFFSET_BEGINNING) for one in metadata.topics["t"].partitions])
-        assert [one.value() for one in consumer.consume(4, PATIENCE_S)] == [*PAYLOADS, b'{"n":1}']
+        assert [one.value() for one in consumer.consume(4, WAIT_LIMIT_S)] == [*PAYLOADS, b'{"n":1}']

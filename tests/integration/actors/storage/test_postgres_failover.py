@@ -18,7 +18,7 @@ from cluster.coordinator.lease import Lease
 from tests.support.outside import needs_programs
 from tests.support.selection import slow
 from tests.support.storage import connect, insert, numbers
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import WAIT_LIMIT_S
 
 
 class Pair:
@@ -46,7 +46,7 @@ class Pair:
 
     def hanging_commits(self):
         """Wait until a commit on the primary waits for the standby, and return the pids of all such commits."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_LIMIT_S
         while not (rows := self.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'")):
             assert time.monotonic() < deadline
             time.sleep(0.02)
@@ -80,7 +80,7 @@ def test_writers_and_the_lease_continue_on_the_promoted_standby(pair, fault):
         calls = pair.retried(pair.owner.write, insert(2)), pair.retried(table.renew, held)
         pair.standby.promote()
         for call in calls:
-            call.result(PATIENCE_S)
+            call.result(WAIT_LIMIT_S)
         assert table.read() == held._replace(counter=1)
         assert numbers(postgres) == [1, 2]
         Ownership(postgres, "slot 0", 2).acquire()
@@ -96,7 +96,7 @@ def test_a_commit_that_only_the_lost_primary_has_is_repeated_on_its_successor(pa
     pair.primary.crash()
     pair.standby.start()
     pair.standby.promote()
-    writing.result(PATIENCE_S)
+    writing.result(WAIT_LIMIT_S)
     assert numbers(pair.postgres) == [1, 2]
 
 
@@ -108,10 +108,10 @@ def test_no_write_succeeds_without_the_synchronous_standby_even_if_its_wait_is_c
     time.sleep(5 * postgres_connection.OVERDUE_S)
     assert (writing.done(), pair.hanging_commits()) == (False, [pid])
     pair.query(f"SELECT pg_cancel_backend({pid})")
-    assert isinstance(writing.exception(PATIENCE_S), StoreUnavailable)
+    assert isinstance(writing.exception(WAIT_LIMIT_S), StoreUnavailable)
     again = pair.retried(pair.owner.write, insert(2))
     pair.hanging_commits()
     assert not again.done()
     pair.standby.start()
-    again.result(PATIENCE_S)
+    again.result(WAIT_LIMIT_S)
     assert numbers(pair.postgres) == [1, 2]

@@ -20,7 +20,7 @@ def at(hour, value):
 
 
 def shown(stations, name="a"):
-    stations.take_changes()
+    stations.add_changes()
     return stations.rows[name]
 
 
@@ -41,7 +41,7 @@ def test_means_count_each_reading_once_however_often_and_by_whichever_way_it_com
     stations.fill("a", readings[:stored])
     for count in range(stored, len(readings) + 1):
         for index in range(max(0, count - rng.choice([1, 1, 30])), count):
-            stations.take("a", readings[index], RUN, index)
+            stations.add("a", readings[index], RUN, index)
         if rng.random() < 0.2:
             stations.fill("a", readings[: rng.randint(1, count)])
         row, known = shown(stations), readings[:count]
@@ -53,18 +53,18 @@ def test_means_count_each_reading_once_however_often_and_by_whichever_way_it_com
 def test_a_late_reading_does_not_undo_a_newer_one_and_a_correction_does():
     stations = Stations({8: 1, 24: 1})
     for accepted_s, (reading, run) in enumerate([(at(100, 8), RUN), (at(5, 1), RUN), (at(99, 2), OTHER_RUN)]):
-        stations.take("a", reading, run, accepted_s)
+        stations.add("a", reading, run, accepted_s)
     assert shown(stations)[4:7] == (3600, 8, 5)
-    stations.take("a", at(100, 4), RUN, 9)
-    stations.take("a", at(100, 8), RUN, 0)
+    stations.add("a", at(100, 4), RUN, 9)
+    stations.add("a", at(100, 8), RUN, 0)
     assert shown(stations)[5:7] == (4, 3)
 
 
 def test_a_replay_that_starts_again_wins_over_its_former_run_and_over_the_history():
     stations = Stations(NEEDED)
-    stations.take("a", at(8000, 12), RUN, 1)
-    stations.take("a", at(1, 1), OTHER_RUN, 2)
-    stations.take("a", at(8000, 12), RUN, 1)
+    stations.add("a", at(8000, 12), RUN, 1)
+    stations.add("a", at(1, 1), OTHER_RUN, 2)
+    stations.add("a", at(8000, 12), RUN, 1)
     stations.fill("a", [at(8000, 12)])
     stations.fill("b", [at(8000, 12)])
     assert (shown(stations).value, stations.clock_s) == (1, 3600)
@@ -96,8 +96,8 @@ def test_one_station_too_many_displaces_the_one_heard_longest_ago(monkeypatch):
     stations = Stations(NEEDED)
     for names, kept in ((["a", "b", "a", "c", "x" * 257], ["a", "c"]), (["d"], ["c", "d"])):
         for name in names:
-            stations.take(name, at(1, 1), RUN, 1)
-        changes = stations.take_changes()
+            stations.add(name, at(1, 1), RUN, 1)
+        changes = stations.add_changes()
         assert sorted(stations.rows) == kept
     assert (changes["a"], stations.crowded) == (None, True)
 
@@ -111,8 +111,8 @@ def crowd(monkeypatch, hours):
 
 def kept_after(stations, *readings):
     for name, reading in readings:
-        stations.take(name, reading, RUN, reading.time_s)
-    stations.take_changes()
+        stations.add(name, reading, RUN, reading.time_s)
+    stations.add_changes()
     return "".join(sorted(stations.rows))
 
 
@@ -138,8 +138,8 @@ NOW, UNSET, FAR_AHEAD = 490_000, 263_000, 1_130_000  # hours: the years 2025, 20
 
 def clock_after(stations, names, hour, run, accepted_hour=NOW):
     for name in names:
-        stations.take(name, at(hour, 1), run, 3600 * accepted_hour)
-    stations.take_changes()
+        stations.add(name, at(hour, 1), run, 3600 * accepted_hour)
+    stations.add_changes()
     return stations.clock_s / 3600
 
 

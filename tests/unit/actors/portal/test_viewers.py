@@ -52,7 +52,7 @@ def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_questi
         now_ms, quantity, browser = 1000 * step, rng.choice(["no2", "o3"]), rng.choice(browsers)
         name, place = rng.choice("abcdef"), rng.uniform(0, 4)
         truth[quantity, name] = place, step
-        portal.city[quantity].take(name, Measurement(step, step, place, place), ("city", 1), step)
+        portal.city[quantity].add(name, Measurement(step, step, place, place), ("city", 1), step)
         if rng.random() < 0.3:
             low = rng.randrange(4)
             area = rng.choice([None, [low, low, low + 1, low + 1]])
@@ -87,14 +87,14 @@ def test_similar_areas_share_a_picture_that_closes_after_its_last_viewer_and_let
     portal.ask(viewers[0], ask(area=[40.38, -3.74, 40.45, -3.65]), 0)
     portal.ask(viewers[1], ask(area=[40.39, -3.73, 40.46, -3.64]), 0)
     stations = portal.city["no2"]
-    stations.take("a", Measurement(1, 1, 40.4, -3.7), ("city", 1), 1)
+    stations.add("a", Measurement(1, 1, 40.4, -3.7), ("city", 1), 1)
     for now_ms, viewer in zip((2 * LINGER_MS, 4 * LINGER_MS), viewers, strict=True):
         assert len(portal.pictures) == 1
         portal.leave(viewer)
         portal.refresh(now_ms)
     assert not portal.pictures
     stations.fill("a", [Measurement(2, 7, 40.4, -3.7)])
-    assert stations.take_changes()["a"].value == 7
+    assert stations.add_changes()["a"].value == 7
 
 
 def test_the_filter_of_a_widened_area_matches_the_corners_of_the_area_whatever_the_quantity_is_called():

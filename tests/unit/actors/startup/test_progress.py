@@ -11,7 +11,7 @@ from actors.startup.progress import StepProgress
 
 
 def test_what_takes_long_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(module, "WAIT_LIMIT_S", 0.0)
     said: queue.Queue[str] = queue.Queue()
     progress = StepProgress(said.put)
     progress.step("loading")
@@ -25,7 +25,7 @@ def test_what_takes_long_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_what_is_soon_over_is_not_said(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PATIENCE_S", 600.0)
+    monkeypatch.setattr(module, "WAIT_LIMIT_S", 600.0)
     said: list[str] = []
     progress = StepProgress(said.append)
     progress.step("loading")

@@ -60,7 +60,7 @@ def reports(folder):
 
 
 def has_gap(session):
-    return "damaged" in decode_state(session.state).untold
+    return "damaged" in decode_state(session.state).unreported
 
 
 def execute(path, script):
@@ -88,7 +88,7 @@ def test_no_flipped_bit_alters_or_silently_removes_a_row(tmp_path, whole, count)
         (folder / FILE).write_bytes(flipped)
         found = read(folder)
         assert found == whole or "may be lost" in reports(folder), at
-        assert set(found.valid) <= set(whole.valid), at
+        assert set(found.retained) <= set(whole.retained), at
         for one in found.sessions:
             assert set(one.segments) <= set(whole.sessions[one.session].segments), at
             assert one == whole.sessions[one.session] or has_gap(one), at
@@ -108,7 +108,7 @@ def test_no_flipped_bit_alters_or_silently_removes_a_row(tmp_path, whole, count)
 def test_one_bad_row_costs_only_that_row_and_its_session_is_named(tmp_path, whole, change, gaps):
     execute(tmp_path / FILE, f"{change} WHERE session = 1 AND last = 5")
     damaged, found = (tmp_path / FILE).read_bytes(), read(tmp_path)
-    assert ([len(one.segments) for one in found.sessions], found.valid) == ([99, 98], whole.valid)
+    assert ([len(one.segments) for one in found.sessions], found.retained) == ([99, 98], whole.retained)
     assert list(map(has_gap, found.sessions)) == gaps
     assert "'bob' may be lost" in reports(tmp_path)
     assert (tmp_path / f"{FILE}.damaged-1").read_bytes() == damaged
@@ -162,7 +162,7 @@ def test_the_use_by_a_release_without_checksums_raises_no_alarm(tmp_path, fresh)
         path.unlink()
     execute(tmp_path / "coordinator.db", store._OPEN + "INSERT INTO lives VALUES (1, 1)")
     replace_damaged_state(tmp_path)
-    assert (len(read(tmp_path).valid), reports(tmp_path)) == (0 if fresh else 2, "")
+    assert (len(read(tmp_path).retained), reports(tmp_path)) == (0 if fresh else 2, "")
 
 
 @pytest.mark.parametrize("pattern", [FILE, f"{FILE}-wal", "**/sessions*"])
@@ -248,7 +248,7 @@ def test_sealing_in_batches_covers_every_row_which_is_then_checked_even_without_
     assert (read(tmp_path), read(tmp_path), reports(tmp_path)) == (whole, whole, "")
     execute(tmp_path / FILE, "UPDATE replacing SET key = 'other' WHERE sequence = 1")
     (tmp_path / "commits" / FILE).unlink()
-    assert read(tmp_path).valid == whole.valid[:1]
+    assert read(tmp_path).retained == whole.retained[:1]
 
 
 @pytest.mark.usefixtures("whole")

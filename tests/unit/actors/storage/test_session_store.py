@@ -131,10 +131,10 @@ def test_it_holds_what_the_disk_of_the_simulator_holds(tmp_path: Path) -> None:
             store.close()
             store = opened(tmp_path)
     wanted = disk.read()
-    assert wanted.valid
+    assert wanted.retained
     assert wanted.withdrawals
     found = store.read()
-    assert found._replace(valid=sorted(found.valid)) == wanted._replace(valid=sorted(wanted.valid))
+    assert found._replace(retained=sorted(found.retained)) == wanted._replace(retained=sorted(wanted.retained))
     store.close()
 
 

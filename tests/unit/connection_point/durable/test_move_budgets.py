@@ -100,7 +100,7 @@ async def test_rule_state_that_arrives_evicts_none(restarts):
         for slot in range(2):
             async with durable(local, f"c{slot}") as client:
                 await (await client.take_up(0)).close()
-        rows = machine_of(local, HOME).parts.folds.budgets.rows
+        rows = machine_of(local, HOME).parts.rule_runner.budgets.rows
         await until(lambda: rows.fill_with(100_000) == 1)
 
 

@@ -124,14 +124,14 @@ def test_one_that_is_closed_holds_nothing_up() -> None:
 def test_how_much_is_given_at_once() -> None:
     home, _ = served(Durable(queue_messages=10))
     home.session.push(chunk(1000, 10))
-    assert home.session.accepts_valid(0), "what waits is live, and goes behind it"
+    assert home.session.accepts_retained(0), "what waits is live, and goes behind it"
     home.session.give(0, valid(*range(1, 600)))
-    assert not home.session.accepts_valid(0), "enough waits to be sent before that"
+    assert not home.session.accepts_retained(0), "enough waits to be sent before that"
     home.session.detach(0)
     assert home.session.unsettled == 10, "nobody takes it, so the quota holds"
-    assert not home.session.accepts_valid(0)
+    assert not home.session.accepts_retained(0)
     home.session.attach(100, 1)
-    assert home.session.accepts_valid(0)
+    assert home.session.accepts_retained(0)
     home.session.check()
 
 

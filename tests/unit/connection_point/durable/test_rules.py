@@ -90,15 +90,15 @@ async def test_nothing_is_left_on_disk_of_a_closed_subscription() -> None:
         summed = await client.subscribe(SUM)
         await publish(client, 1)
         disk = session_disks(local)[HOME]
-        assert disk.read().sessions[0].folds
+        assert disk.read().sessions[0].rule_subscriptions
         await summed.close()
-        assert not disk.read().sessions[0].folds
+        assert not disk.read().sessions[0].rule_subscriptions
         assert gauge(local, "folds") == gauge(local, "fold_bytes") == 0
 
 
 def newer_format(saved):
     """Return a write that gives a saved row a format unknown to this release."""
-    key = next(key for key, _, _ in saved.folds[0] if key.startswith(b"r"))
+    key = next(key for key, _, _ in saved.rule_states[0] if key.startswith(b"r"))
     return SaveRule(saved.session, 0, [], [(key, 0, msgspec.msgpack.encode([99, 0, 0, 0]))])
 
 

@@ -162,7 +162,7 @@ def subscribe_to_valid(bench: Bench, client: int) -> None:
     assert kinds in ([frames.Done, frames.Notify], [frames.Done, frames.NotifyValid])
 
 
-def given_valid(*, durable: bool) -> tuple[Bench, int]:
+def given_retained(*, durable: bool) -> tuple[Bench, int]:
     """Return a connection point, and a subscriber that has received the valid publications of `publisher`."""
     bench = Bench()
     publisher = bench.login("publisher")
@@ -179,7 +179,7 @@ def given_valid(*, durable: bool) -> tuple[Bench, int]:
 @pytest.mark.parametrize("durable", [False, True])
 def test_what_was_given_as_valid_is_not_delivered_when_its_publisher_sends_it_again(durable: bool) -> None:
     """For example, the publisher missed the acknowledgement, and the exit points lost their state in a recovery."""
-    bench, client = given_valid(durable=durable)
+    bench, client = given_retained(durable=durable)
     number = bench.session_number(client)
     bench.deliver(*[(sequence, sequence, [(number, [0])]) for sequence in (1, 2, 3)])
     bench.drain()
@@ -190,7 +190,7 @@ def test_what_was_given_as_valid_is_not_delivered_when_its_publisher_sends_it_ag
 
 
 def test_what_was_given_as_valid_is_not_taken_anew_by_the_next_incarnation() -> None:
-    bench, _ = given_valid(durable=True)
+    bench, _ = given_retained(durable=True)
     after = bench.again()
     client = durable_client(after, known=True)
     number = after.session_number(client)

@@ -100,7 +100,7 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
         await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: not tap.at)
         await publish(publisher, *[1] * 50)
-        assert machine_of(local, OTHER).parts.folds.budgets.backlogs.size <= 5000
+        assert machine_of(local, OTHER).parts.rule_runner.budgets.backlogs.size <= 5000
         for stream in machine_of(local, LEAVER).parts.channel._streams.values():
             stream.retransmit_ms = 0
         assert await totals(summed, 1) == ["restarted"]
@@ -114,7 +114,7 @@ def test_a_state_is_taken_from_the_same_client_alone(other, state) -> None:
     edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
     session = edge.machine.parts.table.by_client_id[KNOWING.client_id]
     piece = TransferRules(7, session.key, session.client_id, session.instance, b"abc")
-    edge.machine.parts.fold_moves.receive(0, msgspec.structs.replace(piece, **other))
+    edge.machine.parts.rule_moves.receive(0, msgspec.structs.replace(piece, **other))
     assert session.rules.coming.state == state
     edge.drain()
     assert relayed(edge.to_peers()) == [RulesTaken(7)]
@@ -126,4 +126,4 @@ def test_a_successor_that_cannot_be_holds_nobody_up(successor) -> None:
     edge.subscribe(connection, 1, SUM)
     edge.say(connection, frames.MoveOver(True))
     edge.say(connection, frames.Moved(successor))
-    assert edge.machine.parts.fold_moves.hand_over(edge.machine.parts.table.by_client_id[KNOWING.client_id])
+    assert edge.machine.parts.rule_moves.hand_over(edge.machine.parts.table.by_client_id[KNOWING.client_id])

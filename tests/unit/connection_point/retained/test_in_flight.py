@@ -93,7 +93,7 @@ async def search_until_it_finds_a_value_in_flight(cluster, patch):
     """Reach the race, and then give the search time to overtake the live copy."""
     includes, answers = InFlight.includes, []
     patch.setattr(InFlight, "includes", lambda *given: answers.append(includes(*given)) or answers[-1])
-    machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts.validity.searches.restart()
+    machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts.retained.searches.restart()
     await until(lambda: any(answers))
     await asyncio.sleep(0.2)
 
@@ -168,7 +168,7 @@ async def test_older_values_that_arrive_late_are_dropped_and_other_publications_
             if crashes:
                 crash(cluster, home)
             else:
-                machine_of(cluster, home).parts.validity.searches.restart()
+                machine_of(cluster, home).parts.retained.searches.restart()
             assert await take(subscription, 1) == [(4, True)]
         crash_slice(cluster, Peer(MATCHER, 0))  # the recovery sends the live copies
         await asyncio.gather(*publishing, door.publish({"n": 5}))

@@ -172,7 +172,7 @@ def test_who_may_not_replace_everything_asks_again_if_something_is_replaced_mean
     """The competing publication is acknowledged before the reply arrives, so the reply does not include it."""
     bench = Bench(others=True)
     refused = []
-    replacing = bench.machine.parts.validity.replacing
+    replacing = bench.machine.parts.retained.replacing
     replacing.claim({"k": NOBODY}, permits=lambda payload: False, deny=lambda _, reason: refused.append(reason))
     bench.drain()
     (question,) = bench.told()

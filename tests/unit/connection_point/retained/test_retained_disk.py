@@ -113,7 +113,7 @@ def test_a_later_acknowledgement_waits_behind_an_earlier_one() -> None:
         (2, [(2, "refused")]),
         (3, []),
     ]
-    assert [one.sequence for one in bench.disk.read().valid] == [1], "what was refused is not valid"
+    assert [one.sequence for one in bench.disk.read().retained] == [1], "what was refused is not valid"
 
 
 def test_a_resent_publication_is_acknowledged_only_when_its_copy_has_been_matched() -> None:
@@ -143,7 +143,7 @@ def test_who_has_gone_is_not_told() -> None:
     bench.close(client)
     bench.sync()
     assert bench.heard(client) == []
-    assert len(bench.disk.read().valid) == 1
+    assert len(bench.disk.read().retained) == 1
 
 
 def kept(bench: Bench, *for_ms: int) -> int:
@@ -169,11 +169,11 @@ def test_the_next_incarnation_has_what_is_still_valid_for_the_time_that_is_left(
     ]
     assert after.machine.gauges()["valid_restored"] == 2
     after.sync()
-    assert [one.sequence for one in after.disk.read().valid] == [1, 3]
+    assert [one.sequence for one in after.disk.read().retained] == [1, 3]
     after.pass_ms(50_000)
     after.drain()
     after.sync()
-    assert [one.sequence for one in after.disk.read().valid] == [3]
+    assert [one.sequence for one in after.disk.read().retained] == [3]
     assert [one.sequence for one in after.again().valid()] == [3]
 
 
@@ -199,7 +199,7 @@ def test_what_is_kept_before_the_clock_begins_lasts_as_long() -> None:
     bench.publish(client, 1)
     bench.feed(Tick(START_MS))
     assert [one.left_ms for one in bench.valid()] == [MINUTE_MS]
-    bench.machine.parts.validity.store.check()
+    bench.machine.parts.retained.store.check()
 
 
 def test_a_withdrawal_is_told_when_it_is_on_disk_and_outlives_the_incarnation() -> None:

@@ -322,7 +322,7 @@ def test_sessions_that_have_gone_are_not_kept_for_what_was_due() -> None:
         edge.say(connection, msgspec.structs.replace(KNOWING, client_id=f"client {number}"))
         edge.say(connection, frames.Subscribe(1, 1, "a > 1 then silent 31d per a", "block"))
         edge.close(connection)
-    assert len(edge.machine.parts.folds._due) <= 70
+    assert len(edge.machine.parts.rule_runner._due) <= 70
 
 
 def test_the_clock_is_behind_and_stands_still_during_a_recovery() -> None:
