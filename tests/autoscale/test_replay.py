@@ -112,7 +112,7 @@ def test_missing_signals_stay_missing(policy: ScalingPolicy, begin_s: float) -> 
     assert counts == sorted(counts), "it never shrinks while nothing is heard of the matchers"
 
 
-def test_nothing_recorded_is_said(policy: ScalingPolicy) -> None:
+def test_an_empty_recording_is_reported(policy: ScalingPolicy) -> None:
     assert fit([]) is None
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.faults.__main__ import judge, main
 
 
-def test_what_came_is_judged_by_publisher() -> None:
+def test_deliveries_are_checked_per_publisher() -> None:
     assert judge({0: 3, 1: 2}, {0: [0, 1, 2], 1: [0, 1]}) == {
         "lost": 0,
         "doubled": 0,

@@ -130,7 +130,7 @@ async def test_frames_that_come_again_after_a_reconnect_are_dropped() -> None:
 
 
 @conversation
-async def test_a_client_that_may_not_reconnect_ends_and_says_why() -> None:
+async def test_a_client_that_may_not_reconnect_ends_and_reports_why() -> None:
     async with LocalCluster(config=NERVOUS) as local, FaultProxy(way_to(local, 0)) as proxy:
 
         async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:

@@ -154,7 +154,7 @@ async def test_a_cut_lets_exactly_so_many_bytes_through_once() -> None:
 
 
 @conversation
-async def test_half_open_tells_nobody_anything() -> None:
+async def test_a_half_open_connection_notifies_neither_side() -> None:
     async with proxied() as (server, proxy):
         reader, writer = await opened(proxy)
         writer.write(frame(b"a"))

@@ -22,7 +22,7 @@ KILLS = 6
 
 @pytest.mark.full
 @conversation
-async def test_a_killed_publisher_that_goes_on_from_its_acknowledgements_doubles_and_loses_nothing() -> None:
+async def test_a_killed_publisher_that_resumes_from_its_acknowledgements_duplicates_and_loses_nothing() -> None:
     rng = random.Random(22)
     last = 3000
     got: list[int] = []
@@ -62,7 +62,7 @@ async def test_a_killed_publisher_that_goes_on_from_its_acknowledgements_doubles
 
 
 @conversation
-async def test_without_its_instance_a_new_life_is_somebody_else() -> None:
+async def test_a_publisher_restarted_without_its_instance_is_a_new_publisher() -> None:
     async with LocalCluster(config=PATIENT) as local:
         subscriber = await local.connect("subscriber")
         stream = await subscriber.subscribe("n >= 0")
@@ -81,7 +81,7 @@ async def test_without_its_instance_a_new_life_is_somebody_else() -> None:
 
 
 @conversation
-async def test_a_life_goes_on_from_any_number_and_an_other_instance_ends_it() -> None:
+async def test_an_instance_resumes_from_any_sequence_and_another_instance_disconnects_it() -> None:
     async with LocalCluster(config=PATIENT) as local:
         publisher = await local.connect("publisher", instance=7, first_sequence=1000)
         assert (publisher.instance, publisher.acknowledged, publisher.unacknowledged) == (7, 999, 0)

@@ -82,7 +82,7 @@ def test_the_example_of_the_readme_goes_on(served: Served) -> None:
 
 
 @pytest.mark.full
-def test_sub_tells_why_nothing_comes_and_when_the_cluster_was_away(served: Served, tmp_path: Path) -> None:
+def test_sub_reports_why_nothing_arrives_and_when_the_cluster_was_unreachable(served: Served, tmp_path: Path) -> None:
     url, cluster = served
     terminal, other_end = os.openpty()
     heard = b""

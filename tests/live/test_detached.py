@@ -108,7 +108,7 @@ def test_a_kill_at_each_step_of_a_replacement_loses_nothing(victim, store_url, t
 
 
 @pytest.mark.slow
-def test_the_life_of_a_detached_cluster(store_url, tmp_path, stack):
+def test_the_lifecycle_of_a_detached_cluster(store_url, tmp_path, stack):
     cluster = stack.enter_context(ray_cluster(head_cpus=1, workers=2))
     settings = settings_for(cluster, store_url)
     one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", settings)

@@ -51,7 +51,7 @@ def test_the_pipeline_counts_a_shared_process_once() -> None:
 
 
 @pytest.mark.slow
-def test_whom_slow_subscribers_cost_something_is_told() -> None:
+def test_the_slow_subscriber_benchmark_finds_no_unreported_drops() -> None:
     figures = figures_of(
         "slow", "--clients", "12", "--rate", "300", "--seconds", "3", "--rounds", "1",
         "--subscriptions", "500", "--window", "16", "--queue", "50",

@@ -85,7 +85,7 @@ def up(tmp_path_factory: pytest.TempPathFactory, directory: str) -> Iterator[Up]
         made.kill_everything()
 
 
-def test_guests_come_in_as_the_directory_and_their_tokens_say(up: Up) -> None:
+def test_guests_are_admitted_according_to_the_directory_and_their_tokens(up: Up) -> None:
     async def story() -> None:
         url = up.endpoints[0]
         more = {"connect_timeout_s": WAIT_LIMIT_S, "reconnect": False}

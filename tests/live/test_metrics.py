@@ -56,7 +56,7 @@ async def settled(addresses: Iterable[str]) -> list[Samples]:
 
 
 @pytest.mark.slow
-def test_every_slice_is_found_and_scraped_and_its_books_hold(tmp_path: Path) -> None:
+def test_every_slice_is_found_and_scraped_and_its_counters_balance(tmp_path: Path) -> None:
     async def story() -> None:
         config = Config(
             name="metrics",

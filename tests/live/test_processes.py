@@ -30,7 +30,7 @@ def test_a_process_is_ended_with_its_descendants() -> None:
     end(process)  # no effect on a process that has exited
 
 
-def test_a_command_that_fails_is_told_with_its_last_words() -> None:
+def test_a_failed_command_is_reported_with_its_last_output() -> None:
     loud = "import sys; print('x' * 9999 + 'out'); print('err', file=sys.stderr); sys.exit(3)"
     with pytest.raises(pytest.fail.Exception) as caught:
         printed([sys.executable, "-c", loud])
@@ -40,7 +40,7 @@ def test_a_command_that_fails_is_told_with_its_last_words() -> None:
     assert "x" * 6000 not in str(caught.value)
 
 
-def test_a_command_that_takes_too_long_is_ended_and_told() -> None:
+def test_a_command_that_takes_too_long_is_ended_and_reported() -> None:
     with pytest.raises(pytest.fail.Exception, match=r"not ended within 0\.01 s"):
         printed([sys.executable, "-c", PARENT], timeout_s=0.01)
 

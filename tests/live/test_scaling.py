@@ -128,7 +128,7 @@ def newcomer(known: set[int]) -> int | None:
     return next((pid for pid in tree(os.getpid()).keys() - known if is_actor(pid, "RoleActor")), None)
 
 
-def test_a_coordinator_that_is_killed_is_started_anew_and_goes_on(live: Lasting) -> None:
+def test_a_killed_coordinator_is_restarted_and_continues(live: Lasting) -> None:
     async def story() -> None:
         async with traffic(live.broker):
             await scale(live.broker, matchers=2)

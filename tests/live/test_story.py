@@ -84,7 +84,7 @@ def test_status_shows_that_all_serve(large: Up) -> None:
     assert pids <= large.family.keys()
 
 
-def test_several_slices_of_each_layer_deliver_exactly_what_the_oracle_says(large: Up) -> None:
+def test_several_slices_of_each_layer_deliver_exactly_what_the_oracle_expects(large: Up) -> None:
     async def story() -> None:
         async with traffic(large) as made:
             while sum(map(len, made.published.values())) < 1500:
@@ -257,7 +257,7 @@ def test_a_port_that_is_taken_is_a_clear_error(small: Up, tmp_path: Path) -> Non
     assert small.status()[0] == 0, "the one that has it is not disturbed"
 
 
-def test_sigint_ends_it_cleanly_under_load_and_tells_the_clients(large: Up) -> None:
+def test_sigint_ends_it_cleanly_under_load_and_notifies_the_clients(large: Up) -> None:
     async def story() -> tuple[int, str]:
         publisher = await connect(large.endpoints[0], client_id="busy")
         subscriber = await connect(large.endpoints[1], client_id="idle", reconnect=False)

@@ -110,7 +110,7 @@ async def scale_and_kill(up):
 
 
 @needs_madrid
-def test_each_value_on_the_map_is_the_oracles_while_questions_change_and_matchers_come_die_and_go(up):
+def test_the_map_matches_the_oracle_while_queries_change_and_matchers_join_die_and_leave(up):
     oracle, rng = MapOracle(), random.Random(2017)
     readings = open_readings(MADRID_2017)
     hours = (list(hour) for _, hour in itertools.groupby(readings, lambda one: one["time"]))

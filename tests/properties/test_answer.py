@@ -91,7 +91,7 @@ def lengths_of(pieces: list[bytes]) -> bytes:
 
 @pytest.mark.full(after=3)
 @pytest.mark.parametrize("seed", range(8))
-def test_an_answer_is_what_the_model_says(seed: int) -> None:
+def test_an_answer_agrees_with_the_model(seed: int) -> None:
     rng = random.Random(seed)
     batch_buffer, answer_buffer = ReusableBuffer(), ReusableBuffer()
     for _ in range(150):
@@ -224,7 +224,7 @@ def test_a_matcher_answers_as_the_model_does(seed: int, output_all: bool) -> Non
         assert bench.machine.handle(Received(ACCESS, made[0])) == bench.expected(*made)
 
 
-def test_what_was_answered_stays_when_the_rooms_are_used_again() -> None:
+def test_an_answer_is_unchanged_when_its_buffers_are_reused() -> None:
     rng = random.Random(1)
     bench = Bench(rng, output_all=False)
     bench.subscribe(40)

@@ -118,7 +118,7 @@ def test_a_quiet_lane_acknowledges_with_the_tick() -> None:
     assert bodies(other) == []
 
 
-def test_a_double_is_dropped_counted_and_answered() -> None:
+def test_a_duplicate_is_dropped_counted_and_answered() -> None:
     one, other = pair()
     one.send(b"m")
     body = bodies(one)[0]

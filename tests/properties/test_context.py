@@ -105,7 +105,7 @@ def test_what_is_filed_matches_all_that_the_exact_filter_does(shape, around):
     assert kept > 40
 
 
-def test_a_random_walk_is_seldom_filed_anew():
+def test_a_random_walk_is_seldom_reindexed():
     rng = random.Random(1)
     lat = lon = filings = 0
     filed = tree.EVERYTHING

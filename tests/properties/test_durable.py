@@ -74,7 +74,7 @@ def test_reporting_what_was_not_sent_is_refused() -> None:
     assert home.session.consume(2)
 
 
-def test_what_was_underway_comes_again_and_flagged() -> None:
+def test_notifications_in_flight_are_redelivered_and_flagged() -> None:
     home = Home()
     home.attach(2)
     home.session.push(chunk(1, 4))
@@ -219,7 +219,7 @@ def test_block_is_not_dropped_while_connected_and_not_admitted() -> None:
     assert home.session.unsettled == 4
 
 
-def test_drop_oldest_is_dropped_while_connected_but_not_what_is_underway() -> None:
+def test_drop_oldest_drops_while_connected_but_spares_notifications_in_flight() -> None:
     home = Home(Durable(queue_messages=4), policy="drop_oldest")
     home.attach(1)
     home.session.push(chunk(1, 1))
@@ -252,7 +252,7 @@ def test_what_a_closed_subscription_matched_is_settled() -> None:
     assert [position for position, _ in home.take()] == [1, 2]
 
 
-def test_what_a_closed_subscription_has_underway_does_not_come_again() -> None:
+def test_in_flight_notifications_of_a_closed_subscription_are_not_redelivered() -> None:
     home = Home()
     home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.attach()
@@ -270,7 +270,7 @@ def test_what_a_closed_subscription_has_underway_does_not_come_again() -> None:
 
 
 @pytest.mark.parametrize("settled", [[3], [2, 4], [2, 3, 4], [4], [1, 3, 4], [1, 2, 3, 4]])
-def test_after_a_crash_a_client_says_again_what_it_was_done_with(settled: list[int]) -> None:
+def test_after_a_crash_a_client_repeats_its_acknowledgements(settled: list[int]) -> None:
     """The client acknowledges cumulatively up to the first gap, and individually above it."""
     home = Home()
     home.attach()
@@ -288,7 +288,7 @@ def test_after_a_crash_a_client_says_again_what_it_was_done_with(settled: list[i
     assert home.take() == [(one, True) for one in (1, 2, 3, 4) if one not in settled]
 
 
-def test_after_a_crash_a_client_says_that_it_was_done_with_what_a_closed_subscription_had() -> None:
+def test_after_a_crash_a_client_acknowledges_the_notifications_of_a_closed_subscription() -> None:
     home = Home()
     home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.attach()

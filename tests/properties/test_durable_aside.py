@@ -41,7 +41,7 @@ def taken(home: Home) -> list[tuple[int, int, tuple[int, ...], bool]]:
     return out
 
 
-def test_what_nobody_reads_takes_no_place_in_the_window() -> None:
+def test_unread_notifications_take_no_space_in_the_window() -> None:
     home = home_with()
     home.attach(4)
     home.session.push(chunk(1, 10, (READ, OLD)))

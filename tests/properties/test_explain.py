@@ -35,7 +35,7 @@ def cases(seed: int, count: int, levels: int = 4) -> list[tuple[Tree, dict[str, 
 
 
 @pytest.mark.full
-def test_every_node_is_what_the_evaluator_says_and_where_its_text_is() -> None:
+def test_every_node_agrees_with_the_evaluator_and_points_to_its_text() -> None:
     for tree, attributes in cases(1, 1500):
         whole = text_of(tree)
         found = explain(tree, attributes)
@@ -99,7 +99,7 @@ def test_what_is_to_change_is_the_least_that_makes_it_match() -> None:
     assert compared > 1500
 
 
-def test_json_and_text_say_the_same() -> None:
+def test_json_and_text_agree() -> None:
     for tree, attributes in cases(4, 300):
         found = explain(tree, attributes)
         document = json.loads(json.dumps(found.to_json()))

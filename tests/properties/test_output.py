@@ -75,7 +75,7 @@ def test_the_trace_does_everything() -> None:
 @pytest.mark.full
 @pytest.mark.usefixtures("quick_segments")
 @pytest.mark.parametrize("step", [17, slow(1)])
-def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: int) -> None:
+def test_a_process_that_dies_at_any_operation_loses_and_duplicates_nothing(step: int) -> None:
     """Rows of completed appends appear exactly once. The interrupted append may be partial or missing."""
     for disk, story in deaths(1, step):
         disk.restart()
@@ -213,7 +213,7 @@ def test_each_truncation_and_each_missing_file_is_detected(cuts: int) -> None:
 
 
 @pytest.mark.full
-def test_damage_in_a_write_ahead_file_costs_a_record_and_is_kept_and_told() -> None:
+def test_damage_in_a_write_ahead_file_costs_a_record_and_is_kept_and_reported() -> None:
     disk, written = sealed(11, seals=1)
     (path,) = [path for path in disk.files if "/wal-" in path]
     clean = disk.copy()
@@ -250,7 +250,7 @@ def after_takeover(disk: Disk) -> list[tuple[str, int]]:
     return served(disk)
 
 
-def test_old_rows_go_and_readers_are_told() -> None:
+def test_old_rows_are_deleted_and_readers_are_notified() -> None:
     disk, written = sealed(13)
     log = Log(disk)
     log.refresh()

@@ -138,7 +138,7 @@ def test_what_exit_points_that_were_killed_have_left_is_sealed_when_the_cluster_
 
 
 @pytest.mark.full
-def test_rows_that_cannot_be_sealed_are_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_that_cannot_be_sealed_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = tmp_path / "output"
     killed_process(tmp_path, 1)
 

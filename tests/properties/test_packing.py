@@ -198,7 +198,7 @@ def test_what_no_block_holds_is_refused_and_nothing_is_changed(case: int) -> Non
     check_index(index)
 
 
-def test_names_of_what_is_refused_are_forgotten() -> None:
+def test_names_of_what_is_refused_are_discarded() -> None:
     index = Index()
     encoded = encode_normal(((Kinds("a", 4), Near("b", "c", 1, 1, 5), OneOf("d", ("x",))),))
     for length in range(len(encoded)):

@@ -27,7 +27,7 @@ MORE = (
 
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize("rule", [*RULES.values(), *MORE])
-def test_a_fold_from_disk_tells_the_same(rule, tmp_path, monkeypatch) -> None:
+def test_a_rule_restored_from_disk_emits_the_same_results(rule, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(records, "SMALL_ROW_BYTES", 60)
     rng, query = random.Random(rule), parse_rule(rule)
     whole, saved = RunningRule(query, 0), RunningRule(query, 0)
@@ -164,7 +164,7 @@ def test_a_rule_with_event_time_has_the_same_grace(late, back_s, silent_s) -> No
     assert (run_until(silent_s + late - 1), run_until(silent_s + late)) == ([], ["silent"])
 
 
-def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
+def test_a_key_is_not_evicted_before_its_silence_is_due() -> None:
     running_rule, day_us = RunningRule(parse_rule("silent 10d per all"), 0), 86_400 * SECOND
     running_rule.take(arrival_of(0, 0, {}), {}, 0)
     assert [one.what for day in range(20) for one in running_rule.advance(day * day_us)] == ["silent"]

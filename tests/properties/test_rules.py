@@ -201,7 +201,7 @@ def test_periods_keep_order_and_lose_nothing(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_ordered_readings_tell_the_same_however_they_come(seed: int) -> None:
+def test_ordered_readings_give_the_same_results_however_they_arrive(seed: int) -> None:
     rng = random.Random(seed)
     events = [(time, {"x": rng.randrange(10), "key": rng.randrange(3)}) for time in times(rng, 60, 3)]
 

@@ -54,7 +54,7 @@ def test_it_measures_the_cost(capsys: pytest.CaptureFixture[str]) -> None:
     assert all(value > 0 for part in ("small", "bulk") for value in found[part]["ours"].values())
 
 
-def test_what_is_lost_and_doubled() -> None:
+def test_losses_and_duplicates_are_counted() -> None:
     found = pa.table({"slot": np.array([0, 0, 0, 1, 1]), "offset": np.array([0, 1, 1, 0, 5])})
     count = bench.Count()
     count.compare({0: 3, 1: 2, 2: 4}, found)

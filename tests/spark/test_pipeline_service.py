@@ -264,7 +264,7 @@ def test_every_table_equals_a_batch_run_after_kills(tmp_path, kills):
         asyncio.run(kill_everything(tmp_path, server, spark_url, kills))
 
 
-def test_an_edge_without_the_extra_serves_and_says_what_to_install(tmp_path, monkeypatch):
+def test_an_edge_without_the_extra_serves_and_reports_what_to_install(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text("import sys\nsys.modules.update(pyarrow=None, pyspark=None)")
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{manual.ROOT}")
 

@@ -219,7 +219,7 @@ def test_a_mark_closes_the_batch_and_keeps_the_epoch() -> None:
     assert bench.drain() == [(1, [0, 1], 3, 1)]
 
 
-def test_a_commit_that_is_said_again_is_answered_again_and_does_nothing() -> None:
+def test_a_repeated_commit_is_answered_again_and_does_nothing() -> None:
     bench = Bench().begin()
     assert bench.tell(COORDINATOR_PEER, Begin(2, False)) == [], "one mark"
     bench.tell(COORDINATOR_PEER, Commit(2))
@@ -357,7 +357,7 @@ def test_waves_park_nothing() -> None:
     assert key_group(owned(1, 2)) >= 2048
 
 
-def test_a_newcomer_tells_both_owners_though_it_has_not_heard_begin() -> None:
+def test_a_newcomer_updates_both_owners_without_having_received_begin() -> None:
     """Once the change is decided, clients can reach a new access point before Begin does. Its Mark is not awaited."""
     after = view(2, connection_points=(0, 3), access_points=(4, 6), matchers=(0, 1, 2), exit_points=(0,))
     bench = Bench(after, slot=6).prepare()

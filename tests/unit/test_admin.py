@@ -49,7 +49,7 @@ async def test_scale_asks_for_what_is_given_and_waits_for_the_end() -> None:
     assert coordinator.asked == [("scale", target)] + [("transitions", {})] * 4
 
 
-def test_one_sentence_says_what_stop_swap_stops(
+def test_one_sentence_explains_what_stop_swap_stops(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     for strategy in ("stop_swap", "waves"):
@@ -116,7 +116,7 @@ async def test_the_rest_is_passed_on() -> None:
 
 
 @conversation
-async def test_an_operation_that_is_forgotten() -> None:
+async def test_an_operation_that_is_no_longer_in_the_history() -> None:
     with pytest.raises(KittiwakeError, match="knows no operation 1 any more"):
         await Admin(Coordinator({"operations": []}).ask).wait(1)
 
@@ -164,7 +164,7 @@ async def test_a_local_cluster_scales_while_it_is_used() -> None:
 
 
 @conversation
-async def test_a_plan_tells_what_scaling_then_does() -> None:
+async def test_a_plan_predicts_what_scaling_then_does() -> None:
     async with LocalCluster(matchers=2) as cluster:
         plan = await cluster.admin.plan(matchers=3, exit_points=2)
         assert plan["start"] == {"connection_point": [], "access_point": [], "matcher": [2], "exit_point": [1]}

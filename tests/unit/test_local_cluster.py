@@ -148,7 +148,7 @@ async def test_several_subscriptions_of_one_client_give_one_notification_with_al
 
 
 @conversation
-async def test_an_update_loses_and_doubles_nothing() -> None:
+async def test_an_update_loses_and_duplicates_nothing() -> None:
     """A publisher keeps publishing while the filter is replaced by others that also match every publication."""
     async with (
         LocalCluster(config=Config(layers=MANY)) as local,
@@ -468,7 +468,7 @@ async def test_a_client_comes_back_with_its_subscriptions() -> None:
 
 
 @conversation
-async def test_publications_are_sent_again_and_not_doubled() -> None:
+async def test_publications_are_sent_again_and_not_duplicated() -> None:
     async with LocalCluster(config=Config(layers=MANY)) as local:
         publishers = [await local.connect(f"p{place}", backoff_s=QUICK) for place in range(3)]
         subscriber = await local.connect("s", connection_point=1)
@@ -521,7 +521,7 @@ async def test_what_a_leaving_client_has_published_is_delivered() -> None:
 
 
 @conversation
-async def test_the_end_of_the_cluster_is_told() -> None:
+async def test_the_end_of_the_cluster_is_reported() -> None:
     async with LocalCluster() as local:
         client = await local.connect("lab", reconnect=False)
         subscription = await client.subscribe("exists n")

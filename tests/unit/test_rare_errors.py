@@ -112,7 +112,7 @@ def test_damage_on_the_former_connection_ends_it() -> None:
     assert former.over
 
 
-def test_calls_that_are_under_way_when_the_loop_stops_end_with_the_client() -> None:
+def test_calls_that_are_pending_when_the_loop_stops_end_with_the_client() -> None:
     with (
         serving(Behaviour(acknowledge=False)) as server,
         concurrent.futures.ThreadPoolExecutor() as pool,
@@ -130,7 +130,7 @@ def test_calls_that_are_under_way_when_the_loop_stops_end_with_the_client() -> N
             assert caught.value.code == "closed"
 
 
-def test_a_stream_whose_client_ended_says_why_even_without_its_loop() -> None:
+def test_a_stream_whose_client_ended_reports_why_even_without_its_loop() -> None:
     with serving() as server, connect_sync(server.url) as client:
         subscription = client.subscribe("a > 0")
         server.call(server.broker.links[-1].send, frames.Bye("taken_over", "somebody else"))

@@ -55,7 +55,7 @@ def issue(authority, *hosts, name="server"):
     return read_certificate(TlsFiles(*map(str, authority.certificate(*hosts, name=name))))[0]
 
 
-async def test_without_a_secret_the_error_says_how_to_make_one(authority, log_in, tmp_path):
+async def test_without_a_secret_the_error_explains_how_to_make_one(authority, log_in, tmp_path):
     (tmp_path / "web.secret").unlink()
     with pytest.raises(KittiwakeError, match="kittiwake user add portal --role subscriber > "):
         await log_in(issue(authority, "broker.example"))

@@ -152,7 +152,7 @@ async def test_why_names_the_stop_at_which_each_way_ends(tmp_path):
                 assert (await way(console, client, line=pasted)).startswith(expected), (client, pasted)
 
 
-async def test_why_tells_a_permission_and_does_not_confuse_two_runs_of_a_publisher(tmp_path):
+async def test_why_reports_a_permission_and_does_not_confuse_two_runs_of_a_publisher(tmp_path):
     set_users(tmp_path)
     async with console_of(tmp_path) as console, console.cluster.connect("office", user="office") as office:
         await office.subscribe("n > 0")
@@ -237,7 +237,7 @@ async def test_try_counts_past_matches_and_stops_listening_by_itself(tmp_path, m
         await console.until_clients("console-try", 0)
 
 
-async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():
+async def test_the_cluster_screen_names_what_is_wrong_and_drops_old_losses():
     async with LocalCluster() as cluster:
         status = await cluster.admin.status()
     members = {one["layer"]: one for one in status["members"]}
@@ -280,7 +280,7 @@ def test_the_screens_show_the_matcher_grid():
     assert sized["operations"][0]["what"] == "Matchers 2 → 2 (2 x 1 → 1 x 2)"
 
 
-def test_the_size_screen_tells_each_change_with_its_reason_and_the_last_decision():
+def test_the_size_screen_shows_each_change_with_its_reason_and_the_last_decision():
     def entry(size, target, **others):
         layer = LayerDecision(layer="matcher", size=size, target=target, why_not_more="idle", why_not_less="busy")
         targets = {} if size == target else {"matcher": target}
@@ -296,7 +296,7 @@ def test_the_size_screen_tells_each_change_with_its_reason_and_the_last_decision
     assert [one["why_not_more"] for one in screen["layers"]] == ["", "", "idle", ""]
 
 
-async def test_all_who_look_share_one_question_also_if_the_first_leaves():
+async def test_all_viewers_share_one_request_even_if_the_first_leaves():
     answers, answer, asked = SharedAnswers(), asyncio.Future(), []
     tasks = [asyncio.create_task(answers.get("status", lambda: asked.append(1) or answer, 0)) for _ in range(3)]
     await asyncio.sleep(0)
@@ -305,7 +305,7 @@ async def test_all_who_look_share_one_question_also_if_the_first_leaves():
     assert (await asyncio.gather(*tasks[1:]), asked) == ([7, 7], [1])
 
 
-async def test_a_question_that_nobody_waits_for_ends_with_the_server(tmp_path, monkeypatch):
+async def test_a_request_that_nobody_waits_for_ends_with_the_server(tmp_path, monkeypatch):
     begun, tasks = asyncio.Event(), []
 
     async def hang():

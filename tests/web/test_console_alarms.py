@@ -217,7 +217,7 @@ async def test_a_trial_shows_the_alarms_of_the_visitors_past_and_changes_nothing
 
 
 @pytest.mark.slow
-async def test_a_trial_says_that_the_past_is_incomplete(tmp_path):
+async def test_a_trial_reports_that_the_past_is_incomplete(tmp_path):
     async with fleet_of(tmp_path, {"output": {"path": "output"}}) as fleet:
         found = await (await console_as(fleet))("condition-trial", name="x", text=WARM)
         assert "output.all" in found["notes"][0]

@@ -51,7 +51,7 @@ async def chart_of(console, device, *names, **body):
 
 
 @pytest.mark.full
-async def test_devices_are_named_searched_and_judged_by_their_own_interval(tmp_path, monkeypatch):
+async def test_devices_are_named_searched_and_evaluated_by_their_own_interval(tmp_path, monkeypatch):
     monkeypatch.setattr(scanning, "STEP_ROWS", 7)
     monkeypatch.setattr(index, "BATCH_ROWS", 2)
 
@@ -143,7 +143,7 @@ def test_the_vectorised_names_and_kinds_equal_the_definition(keys):
         assert found["kind"].to_pylist() == list(map(message_kind, given[start:]))
 
 
-async def test_a_will_makes_a_device_offline_and_is_no_sign_of_life(tmp_path):
+async def test_a_will_makes_a_device_offline_and_does_not_count_as_activity(tmp_path):
     store(tmp_path, [(20, marked("will", station=name) | {"t": 0}) for name in ("p-3", "p-29", "p-100", "unknown")])
     store(tmp_path, [(30, {"station": name, "t": 1, "iccid": 89}) for name in ("p-3", "p-29", "p-100")], slot=1)
     later = marked("command", station="p-3") | {"t": 2}, marked("online", station="p-29"), {"station": "p-100"}

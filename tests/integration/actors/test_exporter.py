@@ -134,7 +134,7 @@ def test_other_pages_and_other_methods_are_refused(made: Callable[..., Exporter]
     work()
 
 
-def test_without_the_token_nothing_is_said(made: Callable[..., Exporter], tmp_path: Path) -> None:
+def test_without_the_token_nothing_is_served(made: Callable[..., Exporter], tmp_path: Path) -> None:
     @conversation
     async def work() -> None:
         exporter = made(Metrics(token_file=token_file(tmp_path)), targets=lambda: b"[]")
@@ -203,9 +203,7 @@ def test_a_machine_that_does_not_answer_is_not_waited_for_forever(
     work()
 
 
-def test_scrapers_that_say_nothing_do_not_keep_others_out(
-    made: Callable[..., Exporter], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_silent_scrapers_do_not_keep_others_out(made: Callable[..., Exporter], monkeypatch: pytest.MonkeyPatch) -> None:
     @conversation
     async def work() -> None:
         host, _, port = made().address.rpartition(":")
@@ -219,7 +217,7 @@ def test_scrapers_that_say_nothing_do_not_keep_others_out(
     work()
 
 
-def test_more_than_a_few_at_once_are_told_to_come_later(made: Callable[..., Exporter]) -> None:
+def test_excess_concurrent_requests_are_asked_to_retry_later(made: Callable[..., Exporter]) -> None:
     @conversation
     async def work() -> None:
         exporter = made()
@@ -256,7 +254,9 @@ def test_targets_name_the_slice_and_not_who_plays_it() -> None:
     ]
 
 
-def test_while_it_is_not_known_what_was_said_before_holds(made: Callable[..., Exporter], tmp_path: Path) -> None:
+def test_the_previous_targets_file_is_kept_while_the_targets_are_unknown(
+    made: Callable[..., Exporter], tmp_path: Path
+) -> None:
     @conversation
     async def work() -> None:
         known: bytes | None = None

@@ -143,7 +143,7 @@ async def raw_device(broker, name):
     return writer
 
 
-async def test_events_say_why_a_client_has_gone(tmp_path):
+async def test_events_report_why_a_client_has_gone(tmp_path):
     async with edge_broker(tmp_path, log=WITH_EVENTS) as broker, connect(broker.url) as watcher:
         events = aiter(await watcher.subscribe(f'{EVENTS} and what == "disconnected"'))
         first, second, broken = [await raw_device(broker, name) for name in (b"one", b"one", b"two")]

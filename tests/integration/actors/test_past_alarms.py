@@ -23,7 +23,7 @@ async def past_results(client, text):
 
 @pytest.mark.slow
 @conversation
-async def test_a_stored_offline_message_is_no_sign_of_life(tmp_path):
+async def test_a_stored_offline_message_does_not_count_as_activity(tmp_path):
     started = edge_broker(tmp_path, output=STORED, mqtt={"payloads": [{"preset": "tasmota"}]})
     async with started as broker, connect(broker.url) as client, aiomqtt.Client("127.0.0.1", broker.mqtt_port) as plug:
         for topic, payload in (("a/SENSOR", '{"x": 1}'), ("a/LWT", "Offline"), ("b/LWT", "Online")):

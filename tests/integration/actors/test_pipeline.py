@@ -107,7 +107,7 @@ def test_an_error_names_the_missing_extra_and_no_token():
 
 @pytest.mark.full
 @conversation
-async def test_without_java_the_verdict_says_what_to_install_and_the_broker_serves(tmp_path, monkeypatch):
+async def test_without_java_the_verdict_names_what_to_install_and_the_broker_serves(tmp_path, monkeypatch):
     monkeypatch.setenv("KITTIWAKE_JAVA", str(tmp_path))
     async with (
         edge_broker(tmp_path, pipeline={"to": str(tmp_path / "lake")}) as broker,

@@ -28,7 +28,7 @@ from tests.support.conversation import conversation
 LAYERS = ("connection_point", "access_point", "matcher", "exit_point")
 
 
-def test_publications_are_due_as_the_rate_says() -> None:
+def test_publications_are_due_at_the_given_rate() -> None:
     due = autoscale_pattern.due_times([(0, 10), (10, 10), (10, 100), (20, 100), (20, 0), (30, 0)])
     assert len(due) == 1100
     assert (np.diff(due) > 0).all()
@@ -147,7 +147,7 @@ OPTIONS = argparse.Namespace(
 MATERIAL = PreparedWorkload([{"a": 1}], ["a > 0"], Expected(1, np.array([0, 1]), np.array([0])))
 
 
-def test_the_figures_of_a_run() -> None:
+def test_the_results_of_a_run() -> None:
     found = autoscale_report.results_of(OPTIONS, MATERIAL, a_run())
     assert (found["lost"], found["doubled"], found["out_of_order"], found["oracle_differences"]) == (0, 0, 0, 0)
     assert (found["transitions"], found["not_done"], found["oscillations"]) == (2, 1, 1)
@@ -253,7 +253,7 @@ def test_the_configurations_policy_is_run_unless_another_is_named() -> None:
         autoscale.main(["--on-ray"])
 
 
-def test_the_first_reaction_is_the_first_growth_and_what_asked_for_it_is_told() -> None:
+def test_the_first_reaction_is_the_first_growth_and_its_trigger_is_reported() -> None:
     """An oversized cluster scales in first, which does not count as a reaction to the load."""
     run = a_run(sizes=[(100.0, sizes(matcher=3)), (102.0, sizes()), (106.0, sizes(matcher=2))])
     assert autoscale_report.first_reaction_s(run) == 6

@@ -256,7 +256,7 @@ def test_a_token_that_has_ended_is_renewed_by_a_function_alone() -> None:
     run(main)
 
 
-def test_a_login_that_is_too_long_for_the_broker_says_what_helps() -> None:
+def test_a_login_that_is_too_long_for_the_broker_is_reported_with_a_remedy() -> None:
     async def main() -> None:
         broker = Broker(Behaviour(welcome=False))
         client = Client([broker.connector], password="t" * 5000)
@@ -266,7 +266,7 @@ def test_a_login_that_is_too_long_for_the_broker_says_what_helps() -> None:
     run(main)
 
 
-def test_what_the_user_may_not_do_is_said_in_the_broker_s_words() -> None:
+def test_a_denied_action_is_reported_with_the_brokers_message() -> None:
     async def main() -> None:
         broker = Broker(Behaviour(refuses={"district == 4"}))
         async with Client([broker.connector], user="lab", password=SECRET) as client:
@@ -468,7 +468,7 @@ def test_addresses_that_the_broker_names_are_reached_by_tls_and_verified(authori
     run(main)
 
 
-def test_one_side_alone_with_tls_is_told(authority: Authority) -> None:
+def test_tls_on_only_one_side_is_reported(authority: Authority) -> None:
     async def main() -> None:
         broker = Broker()
         async with listening(broker) as plain_port, listening(broker, authority.server("localhost")) as port:

@@ -22,7 +22,7 @@ from tests.support.conversation import conversation
 
 
 @conversation
-async def test_a_question_that_is_given_up_while_it_connects_is_not_warned_of() -> None:
+async def test_a_request_cancelled_while_connecting_causes_no_warning() -> None:
     warned: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: warned.append(context))
     tasks: list[asyncio.Task[Any]] = []
@@ -54,7 +54,7 @@ async def test_a_question_that_is_given_up_while_it_connects_is_not_warned_of() 
 
 
 @conversation
-async def test_a_cluster_that_was_killed_is_told_from_one_that_is_slow() -> None:
+async def test_a_killed_cluster_is_distinguished_from_a_slow_one() -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
     with pytest.raises(KittiwakeError, match=r"the coordinator of 'lab' does not answer"):

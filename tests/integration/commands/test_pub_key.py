@@ -17,7 +17,7 @@ from tests.support.processes import COMMAND
 
 @pytest.mark.full
 @conversation
-async def test_the_last_reading_of_each_key_stays_valid():
+async def test_the_last_reading_of_each_key_is_retained():
     readings = [{"at": {"station": n % 2}, "n": n} for n in range(200)]
     readings += [{"n": -1}, {"at.station": "x" * 2000}, {"at.station": "\n"}]
     async with sockets() as cluster, connect(cluster.doors[0]) as client:
@@ -38,7 +38,7 @@ async def test_the_last_reading_of_each_key_stays_valid():
         assert [one.attributes["n"] for one in await subscription.take(3)] == [198, 199, 1000]
 
 
-def test_a_key_needs_a_validity():
+def test_a_key_needs_a_time_to_live():
     result = CliRunner().invoke(main, ["pub", "--key", "roof", "{}"])
     assert result.exit_code == 2
     assert "needs --valid-for" in result.stderr

@@ -120,7 +120,9 @@ async def test_the_web_process_keeps_the_last_users_while_the_store_is_down_and_
     assert b"anna" in cached_document(one.config, "users")
 
 
-def test_errors_about_the_store_say_what_to_check_and_never_show_the_password(postgres_server, tmp_path, monkeypatch):
+def test_errors_about_the_store_explain_what_to_check_and_never_show_the_password(
+    postgres_server, tmp_path, monkeypatch
+):
     def error_of(url, **more):
         with pytest.raises(StoreError) as raised, open_store(Config(store=StoreSettings(url, **more))):
             pass

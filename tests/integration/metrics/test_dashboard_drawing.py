@@ -101,7 +101,7 @@ def test_a_board_is_drawn(server: str, tmp_path: Path, capsys: pytest.CaptureFix
     assert not [expr for expr in asked if re.search(r"\$[a-z_{]", expr)]
 
 
-def test_what_has_no_data_says_so_and_what_is_unknown_is_an_error() -> None:
+def test_missing_data_is_labelled_and_what_is_unknown_is_an_error() -> None:
     place = {"x": 0, "y": 0, "w": 12, "h": 8}
     panel = {
         "type": "timeseries",
@@ -169,7 +169,7 @@ def test_which_cluster_must_be_clear(
     assert said in capsys.readouterr().err
 
 
-def test_trouble_names_the_question(server: str) -> None:
+def test_an_error_names_the_query(server: str) -> None:
     prometheus = Prometheus(server)
     with pytest.raises(PrometheusError, match=r"rejected query 'refused': parse error: unexpected character"):
         prometheus.now("refused")

@@ -40,7 +40,7 @@ def test_alerts_fire_when_they_should_and_only_then() -> None:
 
 
 @pytest.mark.parametrize("rule", ALERTS, ids=[rule["alert"] for rule in ALERTS])
-def test_an_alert_says_what_is_wrong_and_what_to_do(rule: dict[str, Any]) -> None:
+def test_an_alert_explains_what_is_wrong_and_what_to_do(rule: dict[str, Any]) -> None:
     assert rule["labels"]["severity"] in ("page", "ticket")
     assert 20 < len(rule["annotations"]["summary"]) < 120
     assert len(rule["annotations"]["description"]) > 100

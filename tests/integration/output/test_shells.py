@@ -93,7 +93,9 @@ def test_what_matched_is_written_once_whatever_ends(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_no_room_is_told_to_those_who_asked_and_to_nobody_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_is_reported_only_to_publishers_that_asked_for_storage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def story() -> None:
         cluster = Sockets(settings(tmp_path), tmp_path)
         await cluster.start()

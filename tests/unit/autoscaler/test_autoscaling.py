@@ -162,7 +162,7 @@ def test_an_invalid_policy_is_refused_with_the_whole_reload(desk: Desk, change: 
     assert (desk.autoscaling.policy, reloads.changes, reloads.config.durable) == (policy(), {}, Config().durable)
 
 
-def test_what_the_coordinator_refuses_is_said(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refusal_by_the_coordinator_is_reported(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     desk.busy = 0.9
     monkeypatch.setattr(desk.control.machine, "ask", lambda request: (Answer(b"", "lost: matcher 1"), []))
     desk.tick()
@@ -190,7 +190,7 @@ def test_a_machine_that_raises_is_the_shells_business(desk: Desk, monkeypatch: p
     assert [str(error) for error in desk.failed] == ["an invariant"]
 
 
-def test_room_is_asked_for_and_counts(tmp_path: Path) -> None:
+def test_free_capacity_is_requested_and_respected(tmp_path: Path) -> None:
     desk = Desk(tmp_path, room=1)
     desk.tick()
     desk.busy = 0.9
@@ -203,7 +203,7 @@ def test_room_is_asked_for_and_counts(tmp_path: Path) -> None:
     desk.autoscaling.close()
 
 
-def test_what_an_operator_says_outlives_the_process(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_commands_of_an_operator_outlive_the_process(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     desk = Desk(tmp_path)
     assert desk.control.ask("autoscaler", action="pause")["paused"] is True
     assert desk.control.ask("autoscaler", action="mode", mode="advise")["mode"] == "advise"
@@ -253,7 +253,7 @@ def test_signals_are_recorded(desk: Desk, tmp_path: Path) -> None:
     assert rows[0][1].sizes[MATCHER] == 2
 
 
-def test_what_prometheus_is_told(desk: Desk) -> None:
+def test_the_metrics_exported_to_prometheus(desk: Desk) -> None:
     desk.busy = 0.9
     desk.tick()
     found = {(one.metric.name, one.labels): one.value for one in desk.autoscaling.series()}
@@ -264,7 +264,7 @@ def test_what_prometheus_is_told(desk: Desk) -> None:
     assert found["kittiwake_cost_per_hour", ()] == 0
 
 
-def test_explain_says_that_the_model_rests_on_the_prior_until_it_has_observed(tmp_path: Path) -> None:
+def test_explain_reports_that_the_model_rests_on_the_prior_until_it_has_observed(tmp_path: Path) -> None:
     interest = {
         "publications_per_second": 800,
         "matches_per_publication": 930,
@@ -296,7 +296,7 @@ def test_explain_says_that_the_model_rests_on_the_prior_until_it_has_observed(tm
 
 
 @pytest.mark.full
-def test_an_autoscaler_that_fails_is_begun_anew(
+def test_an_autoscaler_that_fails_is_restarted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(actors.supervision.autoscaling, "RETRY_S", 0.0)
@@ -473,7 +473,7 @@ def test_the_ready_cluster_and_its_policy_go_together() -> None:
     assert config.metrics.interval_ms == round(made.metrics_interval_s * 1000)
 
 
-def test_a_wrong_policy_is_told_before_anything_starts(tmp_path: Path) -> None:
+def test_an_invalid_policy_is_reported_before_anything_starts(tmp_path: Path) -> None:
     from actors.launch import launch
 
     async def start() -> None:

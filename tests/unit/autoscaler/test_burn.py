@@ -70,7 +70,7 @@ def test_few_values_raise_no_alarm() -> None:
     assert after(watch(), (range(7), 0, 3)).burning == "fast"
 
 
-def test_windows_forget() -> None:
+def test_windows_drop_old_values() -> None:
     one = watch()
     after(one, (range(5), 0, 100))
     level = after(one, (range(700, 701), 100, 0))
@@ -85,7 +85,7 @@ def test_a_missing_histogram_shows() -> None:
     assert one.level().fast == 0
 
 
-def test_the_objective_says_what_is_measured() -> None:
+def test_the_objective_determines_what_is_measured() -> None:
     one = watch(metric="subscribe_ack_ms", target=500, quantile=0.9)
     one.add(0, seen(delay=histogram(ms_10000=100), subscribe_ack=histogram(ms_1000=10, ms_100=90)))
     assert one.level().fast == pytest.approx(1)

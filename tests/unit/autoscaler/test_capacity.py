@@ -82,7 +82,7 @@ def test_no_coefficient_is_below_zero_and_the_minimum_is_the_best_of_many(seed: 
         assert cost(found) <= cost(other) + 1e-9
 
 
-def test_a_slower_machine_is_believed_and_other_sizes_are_not_forgotten() -> None:
+def test_a_slower_machine_is_believed_and_other_sizes_are_kept() -> None:
     fit = LeastSquares([1.0, 1.0], [3.0, 3.0])
     for _ in range(400):
         fit.add(2, [1.0, 0.5], 2.0, 0.1)
@@ -117,7 +117,7 @@ def test_sizes_that_were_never_tried_are_predicted(seed: int) -> None:
     assert "900 observations at 3 sizes, not at this one" in confidence.words
 
 
-def test_confidence_says_when_nothing_was_measured() -> None:
+def test_confidence_shows_when_nothing_was_measured() -> None:
     confidence = CapacityModel().confidence(MATCHER, sizes(1), Load(1000, 10_000))
     assert confidence.observations == 0
     assert confidence.error > 1
@@ -136,7 +136,7 @@ def test_need_is_the_smallest_that_keeps_to_the_target() -> None:
                 assert model.utilisation(layer, {**size, layer: need.count - 1}, load) > 0.6
 
 
-def test_it_says_when_more_slices_cannot_help() -> None:
+def test_it_reports_when_more_slices_cannot_help() -> None:
     """40,000 publications per second at 20 us of serial work each keep every slice 80 % busy."""
     model = exact({**TRUTH, EXIT_POINT: {**TRUTH[EXIT_POINT], "a": 2e-5}})
     need = model.need(EXIT_POINT, sizes(2), Load(40_000, 1000), 0.6)
@@ -406,7 +406,7 @@ def test_a_bad_summary_names_the_field(change: dict[str, object], said: str) -> 
         read_interest(b"not json")
 
 
-def test_the_deciders_view_says_nothing_before_it_has_seen_something() -> None:
+def test_the_deciders_view_is_empty_before_the_first_observation() -> None:
     model: Capacity = FittedCapacity()
     for now in range(4):
         model.observe(now, reported(sizes(2), Load(1000, 100_000, 2)))
@@ -456,7 +456,7 @@ def test_a_prior_decides_what_measurements_leave_open() -> None:
     assert 3 < gains[1] < 4, "the truth is 3.4"
 
 
-def test_what_the_deciders_view_rests_on_is_said() -> None:
+def test_the_deciders_view_reports_its_basis() -> None:
     interest = Interest(
         publications_per_second=2000, matches_per_publication=900, subscriptions=5000, bytes_per_publication=100
     )
@@ -478,7 +478,7 @@ def test_what_the_deciders_view_rests_on_is_said() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
-def test_what_a_size_is_said_to_achieve_fits_together(size: int) -> None:
+def test_the_predictions_for_a_size_are_consistent(size: int) -> None:
     """The Karp-Flatt metric agrees with the reported speed-up S: (1/S - 1/m) / (1 - 1/m)."""
     model, load = FittedCapacity(), Load(1000, 200_000, 2)
     for now in range(60):

@@ -88,7 +88,7 @@ def test_options_go_before_the_summary_and_a_recording_before_the_prior(interest
     ]
 
 
-def test_it_says_when_no_number_will_do() -> None:
+def test_it_reports_when_no_size_is_enough() -> None:
     done = ran("--rate", "9000000", "--subscriptions", "1000", "--policy", str(CONFIGS / "autoscaler.yaml"))
     assert done.exit_code == 0, done.output
     assert "none will do" in done.stdout

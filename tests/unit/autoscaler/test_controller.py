@@ -89,7 +89,7 @@ def test_a_request_of_which_nothing_is_heard_is_given_up() -> None:
     ]
 
 
-def test_advise_asks_for_nothing_and_says_what_it_would() -> None:
+def test_advise_asks_for_nothing_and_reports_what_it_would() -> None:
     one = controller(policy(mode="advise"))
     assert [one.tick(at, BUSY) for at in range(3)] == [[], [], []]
     (entry,) = one.entries(9)
@@ -187,7 +187,7 @@ def test_a_target_names_layers_as_the_coordinator_does() -> None:
     assert ResizeRequest({"access_point": 1}, "waves").arguments == {"access_points": 1, "strategy": "waves"}
 
 
-def test_decisions_that_say_the_same_are_one() -> None:
+def test_identical_decisions_are_merged() -> None:
     one = controller()
     for at in range(100):
         one.tick(at, CALM)

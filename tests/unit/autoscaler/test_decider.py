@@ -25,7 +25,7 @@ def stages(decision: Decision, name: str = "matcher") -> dict[str, tuple[float, 
     return {stage.name: (stage.after, stage.blocked) for stage in only(decision, name).stages}
 
 
-def test_the_stages_come_in_the_order_that_is_told() -> None:
+def test_a_decision_lists_its_stages_in_order() -> None:
     decision = decider(policy()).decide(0, BUSY)
     assert [stage.name for stage in only(decision).stages] == [
         "triggers",
@@ -180,7 +180,7 @@ def node(host: str = "a", cores: float = 2.0, busy: float | None = 1.95, slices:
         ([node(), node("b", 4.0, None, None)], {"matcher": 4}, ""),  # one without slices
     ],
 )
-def test_load_grows_no_further_than_a_node_has_room(
+def test_growth_for_load_is_limited_by_node_capacity(
     nodes: list[NodeSignals], targets_: dict[str, int], why: str
 ) -> None:
     """The slices' own busy times add up to 2.1 cores, whatever the number of available cores."""
@@ -191,7 +191,7 @@ def test_load_grows_no_further_than_a_node_has_room(
         assert only(decision).why_not_more == f"cores: {why}"
 
 
-def test_what_is_full_now_has_no_room_however_idle_it_was() -> None:
+def test_a_node_that_is_full_now_has_no_capacity_however_idle_it_was() -> None:
     made = decider(policy(look_back_period_s=10))
     idle = msgspec.structs.replace(on_cores(2.0, {"matcher": 0.5}), nodes=(node(busy=0.3),))
     full = msgspec.structs.replace(on_cores(2.0, {"matcher": 1.0}), nodes=(node(busy=2.0),))
@@ -237,7 +237,7 @@ def test_many_connection_points_grow_by_several() -> None:
     assert targets(decider(made), (0, busy)) == {"connection_point": 20}
 
 
-def test_a_size_that_is_held_for_peaks_that_recur_is_said_to_be() -> None:
+def test_a_size_held_for_recurring_peaks_is_reported_as_held() -> None:
     made = decider(policy(guards={"warmup_s": 0, "hold_peaks_s": 100, "min_gain": 0}))
     size, sizes = 1, []
     for at in range(60):
@@ -387,13 +387,13 @@ def test_nothing_is_decided_during_a_transition_and_the_warm_up() -> None:
     assert [one.targets for one in found] == [{"matcher": 4}, {}, {}, {}, {}, {"matcher": 4}]
 
 
-def test_sizes_that_change_begin_a_warm_up_whoever_changed_them() -> None:
+def test_a_size_change_from_any_source_begins_a_warm_up() -> None:
     made = decider(policy(guards={"warmup_s": 3}))
     made.decide(0, BUSY)
     assert made.decide(1, seen({"matcher": 4}, busy={"matcher": 0.9})).held == "warm-up, 3 s left"
 
 
-def test_what_was_seen_before_the_warm_up_is_forgotten() -> None:
+def test_what_was_seen_before_the_warm_up_is_discarded() -> None:
     known = Knowing(100.0)
     made = decider(policy(look_back_period_s=30, guards={"warmup_s": 2}), known)
     calm = seen({"matcher": 3}, busy={"matcher": 0.5})
@@ -424,7 +424,7 @@ def test_all_layers_go_in_one_transition() -> None:
     assert made.decide(0, row).targets == {"matcher": 4, "exit_point": 2, "access_point": 1}
 
 
-def test_growth_waits_for_room_and_says_so() -> None:
+def test_growth_waits_for_capacity_and_reports_it() -> None:
     decision = decider(policy()).decide(0, seen({"matcher": 2}, busy={"matcher": 0.9}, placeable=1))
     assert decision.targets == {"matcher": 3}
     assert only(decision).why_not_more == "transition: only 1 more can be placed, 2 are needed"
@@ -465,7 +465,7 @@ def test_a_clock_that_goes_backwards_stands_still() -> None:
     assert targets(made, (101, BUSY), (102, BUSY), (103, BUSY)) == {"matcher": 4}
 
 
-def test_a_decision_tells_the_model_and_the_levels() -> None:
+def test_a_decision_includes_the_model_and_the_levels() -> None:
     made = decider(policy(slo=SLO), Knowing(100, 190))
     row = seen(
         {"matcher": 2}, busy={"matcher": 0.5}, publications_per_s=95.0, held={"matcher": 1}, delay=histogram(ms_50=100)

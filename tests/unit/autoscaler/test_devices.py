@@ -85,7 +85,7 @@ def test_explain_gives_the_measured_capacity_of_a_saturated_layer():
 
 
 @pytest.mark.parametrize("rebalancing", [False, True])
-def test_growth_against_the_model_is_judged_unless_clients_are_moving(rebalancing):
+def test_growth_against_the_model_is_evaluated_unless_clients_are_moving(rebalancing):
     made = decider(policy(), Knowing(1000))
     load = {"busy": {"matcher": 0.8}, "held": {"matcher": 1}, "publications_per_s": 100.0, "rebalancing": rebalancing}
     for second, size in enumerate((1, 2, 2)):

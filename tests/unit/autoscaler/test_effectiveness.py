@@ -45,7 +45,7 @@ def test_growth_that_brought_nothing_is_blocked() -> None:
     assert made.decide(102, at(4, 0.9)).targets == {"matcher": 8}
 
 
-def test_growth_is_not_judged_after_the_load_has_fallen() -> None:
+def test_growth_is_not_evaluated_after_the_load_has_fallen() -> None:
     made = decider(policy(guards=GUARDS))
     made.decide(0, seen({"matcher": 2}, busy={"matcher": 0.9}, publications_per_s=4000.0))
     for at in (1, 2):  # mostly wake-ups
@@ -62,7 +62,7 @@ def test_growth_that_brought_what_was_promised_is_not_blocked() -> None:
     assert (decision.notes, decision.targets) == ((), {"matcher": 8})
 
 
-def test_growth_of_a_layer_that_is_still_too_small_is_not_judged() -> None:
+def test_growth_of_a_layer_that_is_still_too_small_is_not_evaluated() -> None:
     """A layer that is saturated before and after a scale-up, with a growing backlog, gives no measure of the gain."""
     made = decider(policy(guards={"warmup_s": 0, "min_gain": 0.1, "block_s": 100}))
 
@@ -119,7 +119,7 @@ def test_each_further_growth_in_vain_is_waited_for_twice_as_long_up_to_a_limit()
     )
 
 
-def test_explain_tells_that_it_is_a_row() -> None:
+def test_explain_reports_repeated_ineffective_growth() -> None:
     world = InVain()
     world.run(110)
     decision = world.made.decide(float(world.now), world.signals())
@@ -212,7 +212,7 @@ def grown_while_overloaded(made: Decider, after: float) -> list[str]:
     return list(made.decide(2, overloaded(4, after, 12000)).notes)
 
 
-def test_an_overloaded_layer_is_judged_by_what_it_gets_done() -> None:
+def test_an_overloaded_layer_is_evaluated_by_its_throughput() -> None:
     """Four slices on two saturated cores have no more throughput than two slices."""
     made = decider(policy(guards=GUARDS))
     assert grown_while_overloaded(made, 1040.0) == [
@@ -223,7 +223,7 @@ def test_an_overloaded_layer_is_judged_by_what_it_gets_done() -> None:
     assert grown_while_overloaded(decider(policy(guards=GUARDS)), 1900.0) == []
 
 
-def test_growth_that_can_never_be_judged_is_not_waited_for() -> None:
+def test_growth_that_can_never_be_evaluated_is_not_waited_for() -> None:
     """The layer became overloaded after the scale-up, so the gain cannot be measured and scaling must not wait."""
     made = decider(policy(guards=GUARDS, look_back_period_s=30))
     calm = seen({"matcher": 2}, busy={"matcher": 0.8}, publications_per_s=1000.0)
@@ -255,7 +255,7 @@ def test_a_row_outlives_the_coordinators_process() -> None:
     assert again.tick(304.0, world.signals()), "until then the second in a row blocks"
 
 
-def test_a_policy_that_does_not_judge_is_not_held_by_what_another_one_has_learned() -> None:
+def test_a_policy_that_does_not_evaluate_growth_is_not_blocked_by_what_another_learned() -> None:
     world = InVain()
     world.run(110)
     free = policy(guards=GUARDS | {"min_gain": 0}, layers={"matcher": layer(max_replicas=99)})

@@ -48,7 +48,7 @@ def test_noise_is_no_trend() -> None:
     assert raised <= 4, "of 200"
 
 
-def test_too_few_points_say_nothing_and_old_ones_are_dropped() -> None:
+def test_too_few_points_give_no_result_and_old_ones_are_dropped() -> None:
     linear = Linear(30)
     for second in range(4):
         linear.add(second, 10)
@@ -101,7 +101,7 @@ def test_holt_winters_follows_a_level_that_moved() -> None:
     assert ahead == pytest.approx(300, rel=0.15)
 
 
-def test_holt_winters_starts_anew_after_a_long_silence() -> None:
+def test_holt_winters_restarts_after_a_long_silence() -> None:
     season = HoltWinters(2880, bins=48)
     for at in range(0, 2 * 2880, 10):
         season.add(at, 100)
@@ -110,7 +110,7 @@ def test_holt_winters_starts_anew_after_a_long_silence() -> None:
     assert not season.ready
 
 
-def test_the_policys_forecast_uses_what_its_method_says() -> None:
+def test_the_forecast_uses_the_method_of_the_policy() -> None:
     def made(method: str) -> PolicyForecast:
         return PolicyForecast(ForecastPolicy(method=method, season_s=2880), look_back_s=60)  # type: ignore[arg-type]
 

@@ -120,7 +120,7 @@ def test_a_limit_of_one_replica_at_a_time_still_allows_one_copy() -> None:
         assert decided(signals(Grid(3, 3), 1.0, 2500), **limit) == Grid(3, 4)
 
 
-def test_a_new_shape_needs_room_for_the_processes_that_start_before_others_stop() -> None:
+def test_a_new_shape_needs_capacity_for_the_processes_that_start_before_others_stop() -> None:
     assert decided(signals(Grid(2, 1), 0.9, placeable=2)) == Grid(1, 3)
     assert decided(signals(Grid(2, 1), 0.9, placeable=1)) == Grid(1, 2)
     assert decided(signals(Grid(2, 1), 0.9, placeable=0)) is None

@@ -122,7 +122,7 @@ VALUES = [
 
 @pytest.mark.parametrize("silent", [*VALUES, "publications_per_s of the cluster", "all"])
 @pytest.mark.parametrize("slots", [{0}, {0, 1, 2, 3}])
-def test_a_growth_under_overload_can_be_judged_without_any_of_the_signals(silent: str, slots: set[int]) -> None:
+def test_a_growth_under_overload_can_be_evaluated_without_any_of_the_signals(silent: str, slots: set[int]) -> None:
     """Whichever signals go missing, for one slice or all, the decider still decides and never scales in."""
     made = decider(policy(guards=OFF | {"min_gain": 0.1, "block_s": 9}, layers=dict.fromkeys(LAYERS, layer())))
     first = made.decide(0.0, overloaded(2, 1000.0))

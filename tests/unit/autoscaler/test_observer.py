@@ -154,7 +154,7 @@ def test_who_is_not_heard_of_for_three_intervals_is_one_of_whom_nothing_is_known
     assert signals.subscriptions is None
 
 
-def test_another_incarnation_begins_anew() -> None:
+def test_observation_restarts_with_a_new_incarnation() -> None:
     observer = Observer(1000)
     observer.signals(observed(1000, m0=report(90_000, publications=5_000)))
     observer.signals(observed(2000, m0=report(91_000, publications=6_000)))
@@ -164,7 +164,7 @@ def test_another_incarnation_begins_anew() -> None:
     assert of(signals, M0).publications_per_s == 30
 
 
-def test_a_slice_that_has_left_is_forgotten() -> None:
+def test_a_slice_that_has_left_is_dropped() -> None:
     observer = Observer(1000)
     observer.signals(observed(1000, m1=report(0, publications=1)))
     shrunk = observed(2000)
@@ -198,7 +198,7 @@ def test_backlog_is_that_of_the_receiver_in_publications() -> None:
     assert of(signals, DOOR).backlog_messages == 2
 
 
-def test_the_time_that_an_operation_took_is_told_once() -> None:
+def test_the_duration_of_an_operation_is_reported_once() -> None:
     observer = Observer(1000)
     found = []
     for number, done in enumerate((None, None, (1, 4_000), (1, 4_000), (2, 6_000))):
@@ -248,7 +248,7 @@ def test_nodes_without_slices_have_cores_and_are_not_known_otherwise() -> None:
     assert [one.host for one in nodes_of(FIRST, SECOND, a=2.0, other=8.0)] == ["a", "b"], "Ray's names are others"
 
 
-def test_where_one_node_says_nothing_none_is_told_of() -> None:
+def test_no_node_is_reported_if_one_lacks_measurements() -> None:
     assert nodes_of(FIRST, SECOND | {M0: on(1, None)}) == ()
     assert nodes_of(FIRST, {DOOR: SECOND[DOOR], ACCESS: SECOND[ACCESS], M0: FIRST[M0]}) == (), "not Linux, or no report"
 

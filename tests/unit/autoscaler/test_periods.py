@@ -51,6 +51,6 @@ def test_times_are_of_the_zone() -> None:
         ("04:00-04:00", "is empty"),
     ],
 )
-def test_what_is_no_period_is_told(text: str, message: str) -> None:
+def test_an_invalid_period_is_reported(text: str, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         period_of(text)

@@ -131,7 +131,7 @@ def test_a_season_has_at_least_four_measurements_where_one_is_asked_for() -> Non
         assert complaints(("forecast", {"method": method, "season_s": 39})) == told
 
 
-def test_a_ring_of_floors_is_told_of_each_layer_in_it() -> None:
+def test_a_cycle_of_floors_is_reported_for_each_layer_in_it() -> None:
     ring = [(f"layers.{layer}.triggers", [RATIO | {"of": of}]) for layer, of in (("matcher", "exit_point"),)]
     assert complaints(*ring) == []
     assert complaints(*ring, (OTHERS, [RATIO | {"of": "matcher"}])) == [f"{TRIGGERS}.0.of", f"{OTHERS}.0.of"]

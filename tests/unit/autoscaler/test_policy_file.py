@@ -80,7 +80,7 @@ def test_the_example_in_the_manual_holds() -> None:
     assert len(matcher.triggers) == 4
 
 
-def test_all_that_is_missing_or_unknown_is_told_at_once_line_by_line() -> None:
+def test_all_missing_and_unknown_keys_are_reported_together_line_by_line() -> None:
     with pytest.raises(PolicyFileError) as caught:
         policy_of(b"layers:\n  matcher:\n    triggers: [{type: split_merge}]\n    most: 1\n", "p.yaml")
     told = [line.partition(";")[0] for line in str(caught.value).splitlines()]
@@ -217,20 +217,20 @@ def test_the_balanced_policy_scales_every_layer() -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_told_with_its_line(before: str, after: str, line: int, key: str, text: str) -> None:
+def test_an_error_is_reported_with_its_line(before: str, after: str, line: int, key: str, text: str) -> None:
     found = problems(changed(before, after))
     assert (line, key) in [(one[0], one[1]) for one in found]
     assert any(text in one[2] for one in found if one[1] == key), found
 
 
-def test_all_of_a_kind_are_told_at_once_in_order_of_lines() -> None:
+def test_all_errors_of_a_kind_are_reported_together_in_line_order() -> None:
     text = changed("    min_replicas: 1\n", "    min_replicas: 17\n").replace("min: 0.4", "min: 0.7")
     assert [line for line, _, _ in problems(text)] == [11, 14]
     with pytest.raises(PolicyFileError, match=r"^p\.yaml:11: layers\.matcher\.min_replicas: 17 is above"):
         policy_of(text.encode(), "p.yaml")
 
 
-def test_wrong_keys_and_wrong_values_are_told_together() -> None:
+def test_wrong_keys_and_wrong_values_are_reported_together() -> None:
     text = changed("    max_replicas: 16\n", "    max_replica: 16\n").replace("target: 0.6,", "target: 6,")
     text = text.replace("method: linear", "method: cubic").replace("target: 100\n", "target: fast\n")
     assert [(line, key) for line, key, _ in problems(text)] == [
@@ -275,7 +275,7 @@ def test_a_key_given_twice_is_an_error() -> None:
         (b"- 1\n", "Expected `object`, got `array`"),
     ],
 )
-def test_what_is_no_document_is_told(text: bytes, message: str) -> None:
+def test_text_that_is_not_a_policy_document_is_reported(text: bytes, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         policy_of(text, "p.yaml")
 
@@ -287,7 +287,7 @@ def test_a_few_aliases_do_not_become_billions() -> None:
         policy_of(b"\n".join(rows), "p.yaml")
 
 
-def test_a_file_that_is_not_there_is_told(tmp_path: Path) -> None:
+def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"none\.yaml: No such file"):
         load_policy(tmp_path / "none.yaml")
 
@@ -345,7 +345,7 @@ def test_a_prior_is_read_from_the_file_beside_the_policy(tmp_path: Path) -> None
         (json.dumps({"interest": INTEREST | {"subscriptions": -1}}), "capacity.interest", "subscriptions is -1"),
     ],
 )
-def test_what_is_wrong_with_a_prior_is_told_with_its_line(tmp_path: Path, given: str, key: str, text: str) -> None:
+def test_an_error_in_a_prior_is_reported_with_its_line(tmp_path: Path, given: str, key: str, text: str) -> None:
     (tmp_path / "broken.json").write_text("not json")
     (tmp_path / "less.json").write_text(json.dumps(INTEREST | {"subscriptions": -1}))
     path = tmp_path / "policy.yaml"

@@ -133,7 +133,7 @@ def test_a_size_that_had_to_be_taken_back_is_held_from_peak_to_peak() -> None:
     assert peaks.window_s == 885
 
 
-def test_when_no_more_peaks_come_it_shrinks_and_in_the_end_forgets() -> None:
+def test_when_no_more_peaks_come_it_shrinks_and_eventually_discards_them() -> None:
     calm = [(float(at), 2) for at in range(3600, 12_000, 10)]
     peaks = Peaks(3600)
     assert followed(peaks, spikes(3600) + calm, 2)[-1] == (3010 + 890, 2)
@@ -206,7 +206,7 @@ def test_noise_is_no_rise(seed: int) -> None:
     assert fed(Rise(240, 20), [100 * max(0.0, source.gauss(1, 0.2)) for _ in range(3600)]) == []
 
 
-def test_shrinking_begins_its_window_anew_when_the_load_rises() -> None:
+def test_shrinking_restarts_its_window_when_the_load_rises() -> None:
     rise = Rise(60, 10)
     one = Stabilization(made(down={"stabilization_window_s": 30}), None, rise)
     assert [one.apply(at, 5, 2) for at in (0, 30)] == [5, 2]

@@ -122,7 +122,7 @@ def test_matchers_that_may_shrink_only_in_part_keep_their_exit_points() -> None:
         (None, {"matcher": 6, "exit_point": 2}),
     ],
 )
-def test_room_is_shared_so_that_floors_hold(room: int | None, expected: dict[str, int]) -> None:
+def test_capacity_is_shared_so_that_floors_hold(room: int | None, expected: dict[str, int]) -> None:
     sizes = {"connection_point": 1, "access_point": 1, "matcher": 3, "exit_point": 1}
     floor = Floor("exit_point", "matcher", 4)
     targets, cut = affordable(Disruption(), room, sizes, {"matcher": 6, "exit_point": 2}, [floor])
@@ -141,7 +141,7 @@ def test_floors_take_part_in_the_budget_of_disruption() -> None:
     assert cut == {"matcher": ("disruption", "max_replicas_moving 2")}
 
 
-def test_growth_beside_others_is_judged_by_what_was_promised_beside_them() -> None:
+def test_joint_growth_is_evaluated_against_the_joint_prediction() -> None:
     """With twice the matchers, added exit points are nearly as busy as before, yet the scale-up was effective."""
     own = {"type": "utilization", "target": 0.3, "min": 0.1, "max": 0.35}
     layers = {"matcher": layer(), "exit_point": layer(own)}

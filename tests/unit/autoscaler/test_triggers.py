@@ -231,7 +231,7 @@ def test_connection_points_grow_only_while_they_share_their_load() -> None:
     assert proposal(UTILIZATION, seen({"matcher": 3}, busy={"matcher": [1.0, 1.0, 0.05]})).wanted == 5
 
 
-def test_no_trigger_of_load_asks_for_connection_points_while_one_has_room() -> None:
+def test_no_trigger_of_load_asks_for_connection_points_while_one_has_capacity() -> None:
     slo, queue = {"type": "slo", "name": "delay"}, {"type": "queue", "target_per_replica": 10}
     for trigger, level in ((slo, BURNING), (queue, CALM)):
         assert proposal(trigger, doors(0.95, 0.2, waiting=50), of="connection_point", level=level).wanted == 2

@@ -7,7 +7,7 @@ import json
 from bench import conditions
 
 
-def test_shared_and_private_rules_tell_equally_much(capsys):
+def test_shared_and_private_rules_emit_equally_many_results(capsys):
     assert conditions.main(["--subscribers", "3", "--readings", "300", "--json"]) == 0
     figures = json.loads(capsys.readouterr().out)
     assert figures["top_private_results"] == figures["top_shared_results"] > 10

@@ -7,7 +7,7 @@ import pytest
 from bench import hostile_work
 
 
-def test_it_says_what_each_attack_takes(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_it_reports_what_each_attack_takes(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(hostile_work, "SECONDS", 0.1)
     assert hostile_work.main() == 0
     filters, publications = capsys.readouterr().out.splitlines()

@@ -76,7 +76,7 @@ def got(*sequences: int) -> bytes:
     return array("Q", sequences).tobytes()
 
 
-def test_what_a_slow_one_neither_got_nor_was_told_about_is_counted() -> None:
+def test_unreported_losses_of_a_slow_subscriber_are_counted() -> None:
     everything = {"publisher-0": got(1, 2), "publisher-1": got(1, 2)}
     some = {"publisher-0": got(1), "publisher-1": got(2)}
     assert slow.count_slow_deliveries(part([(everything, {}, 0)]), 2) == (0, 0, 0)

@@ -66,7 +66,7 @@ def test_lost_is_what_was_acknowledged_and_did_not_come() -> None:
     ]
 
 
-def test_doubles_are_split_by_their_mark_and_are_not_out_of_order() -> None:
+def test_duplicates_are_split_by_their_mark_and_are_not_out_of_order() -> None:
     counts, examples = count(seen([log([0, 1, 3, 0, 1, 4], redelivered=[3]), log([2, 5])], 6))
     assert (counts.doubled_flagged, counts.doubled_unflagged) == (1, 1)
     assert (counts.lost, counts.out_of_order, counts.oracle_differences) == (0, 0, 0)
@@ -109,7 +109,7 @@ def test_quantiles_know_what_never_was() -> None:
     assert quantiles([1.0] * 9 + [None]) == {"p50": 1.0, "p95": None, "max": None}
 
 
-def test_a_run_that_was_not_recovered_from_fails_and_says_so() -> None:
+def test_a_run_that_was_not_recovered_from_fails_and_reports_it() -> None:
     good = Fault("matcher", 1, 10, 4, at=1.2, happened=True, serving=1.7, acknowledged=2.6, after=5)
     logs = [log([0, 1, 3, 4]), log([2, 5])]
     figures = results_of(seen(logs, 6, faults=[good]))

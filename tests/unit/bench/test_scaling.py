@@ -160,7 +160,7 @@ def test_the_plot_is_drawn(tmp_path: Path) -> None:
 # The oracle: subscriptions that last -----------------------------------------------------------------------------
 
 
-def test_what_is_expected_is_what_the_filters_say() -> None:
+def test_the_expected_deliveries_follow_from_the_filters() -> None:
     made = workloads.source("geofence", 300, 60, 1)
     conditions = list(made.conditions)
     publications = made.publications()
@@ -316,7 +316,7 @@ def test_a_churned_subscription_gets_what_it_must() -> None:
     assert judged(churn, got([6, 8, 11])) == Verdict(required=5, lost=2)
 
 
-def test_what_is_under_way_at_either_end_is_left_open() -> None:
+def test_what_is_in_flight_at_either_end_is_left_open() -> None:
     churn = churn_of(SUBSCRIBED)
     assert judged(churn, got([2, 3, 5, 6, 7, 8, 10, 11, 12, 15])) == Verdict(required=5)
 
@@ -346,7 +346,7 @@ def test_without_an_answer_nothing_is_required() -> None:
     assert judged(churn, []) == Verdict()
 
 
-def test_doubles_and_order_are_counted_for_churned_subscriptions_too() -> None:
+def test_duplicates_and_order_are_counted_for_churned_subscriptions_too() -> None:
     churn = churn_of(SUBSCRIBED)
     assert judged(churn, got([6, 7, 8, 8, 10, 11])) == Verdict(required=5, doubled=1)
     assert judged(churn, got([6, 7, 11, 8, 10])) == Verdict(required=5, out_of_order=1)
@@ -388,7 +388,7 @@ def figures() -> dict[str, Any]:
     return found
 
 
-def test_figures_have_the_keys_of_the_specification(figures: dict[str, Any]) -> None:
+def test_results_have_the_keys_of_the_specification(figures: dict[str, Any]) -> None:
     wanted = (
         "delay_before_ms delay_during_ms longest_gap_ms parked_publications_max parked_subscriptions_max "
         "subscribe_ack_ms groups_moved groups_minimum duration_s phases_s lost doubled out_of_order oracle_differences"
@@ -417,7 +417,7 @@ def test_what_counts_as_failed(figures: dict[str, Any], name: str, value: Any) -
     assert scaling_report.failed(figures | {name: value})
 
 
-def test_what_is_wrong_when_all_clients_have_gone_is_said() -> None:
+def test_problems_that_remain_after_all_clients_have_left_are_reported() -> None:
     members = [{"counters": {"subscriptions": 0}}, {"counters": None}, {}]
     status: dict[str, Any] = {"members": members, "recoveries": [], "recovery": None}
     assert afterwards(status) == []
@@ -447,7 +447,7 @@ def test_what_others_print_is_not_among_the_json(
     assert "a worker died" in err
 
 
-def test_tables_show_the_figures(figures: dict[str, Any]) -> None:
+def test_tables_show_the_results(figures: dict[str, Any]) -> None:
     heading, rule, line = scaling_matrix.table([figures]).splitlines()
     assert heading.count("|") == rule.count("|") == line.count("|") == len(scaling_matrix.COLUMNS) + 1
     assert "| matchers 1->3 | 12 | done | 250 / 250 | 250 / 250 | 250 / 250 |" in line

@@ -23,7 +23,7 @@ from tests.support.clients.scripted_broker import Behaviour, Broker
 from tests.support.clients.server import serving
 
 
-def test_the_whole_life_of_a_client() -> None:
+def test_the_whole_lifecycle_of_a_client() -> None:
     with serving() as server, connect_sync(server.url, client_id="lab") as client:
         broker = server.broker
         assert (client.client_id, client.connected, client.closed) == ("lab", True, False)

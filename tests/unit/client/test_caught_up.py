@@ -13,7 +13,7 @@ def numbers(notifications):
 
 
 @pytest.mark.parametrize("count", [0, 3, 100])
-def test_it_returns_all_that_is_valid_also_beyond_the_window_and_after_being_cancelled(count):
+def test_it_returns_all_retained_messages_even_beyond_the_window_and_after_being_cancelled(count):
     async def scenario():
         async with LocalCluster() as cluster, cluster.connect(receive_window=8) as client, asyncio.timeout(60):
             await client.publish_many(({"n": n} for n in range(count)), valid_for=600)

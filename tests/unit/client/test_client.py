@@ -223,7 +223,7 @@ def test_bad_arguments_are_refused_at_once(options: dict[str, Any]) -> None:
         ({"first_sequence": 1 << 62}, f"first_sequence is {1 << 62}, "),
     ],
 )
-def test_a_life_that_goes_on_says_where(options: dict[str, int], words: str) -> None:
+def test_the_instance_and_first_sequence_are_validated(options: dict[str, int], words: str) -> None:
     with pytest.raises(ConfigError, match=words):
         Client([Broker().connector], **options)  # type: ignore[arg-type]
     for good in ({"instance": 0}, {"instance": (1 << 64) - 1}, {"first_sequence": (1 << 62) - 1}):
@@ -619,7 +619,7 @@ def test_what_comes_again_on_the_next_connection_is_left_out_and_reported_as_con
     run(main)
 
 
-def test_drops_are_told() -> None:
+def test_drops_are_reported() -> None:
     async def main() -> None:
         broker = Broker()
         async with broker.client() as client:
@@ -829,7 +829,7 @@ def test_what_was_queued_before_the_connection_was_lost_is_read_and_not_reported
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_publishing_through_cuts_loses_and_doubles_nothing(seed: int) -> None:
+def test_publishing_through_cuts_loses_and_duplicates_nothing(seed: int) -> None:
     async def main() -> None:
         rng = random.Random(seed)
         broker = Broker(Behaviour(window=3), rng=rng)
@@ -1145,7 +1145,7 @@ def test_closing_while_there_is_no_connection() -> None:
     run(main)
 
 
-def test_a_mistake_of_ours_ends_the_client_and_is_told() -> None:
+def test_an_internal_error_ends_the_client_and_is_reported() -> None:
     async def main() -> None:
         broker = Broker()
         client = await broker.client()

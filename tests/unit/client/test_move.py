@@ -210,7 +210,7 @@ def sequences(inbox: Inbox) -> list[int]:
     return [notification.sequence for notification in inbox.queue]
 
 
-def test_what_both_bring_is_delivered_once_whoever_comes_first() -> None:
+def test_a_notification_on_both_connections_is_delivered_once_in_either_order() -> None:
     former, delivery, first, _ = session()
     delivery.hold(2)
     former.hold(notify((1, (0,)), (2, (0,))))

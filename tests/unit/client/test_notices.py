@@ -14,7 +14,7 @@ from tests.support.clients.scripted_broker import Broker, run
 from tests.support.waiting import until
 
 
-def test_a_lost_connection_is_told_once_and_its_return(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lost_connection_is_reported_once_and_so_is_the_reconnect(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         broker = Broker()
         async with broker.client(client_id="lab") as client:
@@ -59,7 +59,7 @@ def test_a_move_is_no_loss(caplog: pytest.LogCaptureFixture) -> None:
     assert caplog.messages == []
 
 
-def test_a_durable_session_that_had_ended_is_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_durable_session_that_had_ended_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with LocalCluster() as cluster, cluster.connect("lab", durable=True, backoff_s=(0.01, 0.01)) as client:
             await client.subscribe("a > 1")

@@ -215,7 +215,7 @@ def test_frames_keep_to_every_limit() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_publishing_at_random_loses_and_doubles_nothing(seed: int) -> None:
+def test_publishing_at_random_loses_and_duplicates_nothing(seed: int) -> None:
     """A deduplicating broker accepts every admitted publication exactly once, despite random disconnects."""
     rng = random.Random(seed)
     publishing = Publishing()
@@ -622,7 +622,7 @@ def test_what_comes_again_after_a_fault_is_left_out_and_counts_as_consumed() -> 
 
 
 @pytest.mark.parametrize("alone", [True, False])
-def test_doubles_are_known_over_connections_and_by_publisher_and_life(alone: bool) -> None:
+def test_duplicates_are_detected_across_connections_by_publisher_and_instance(alone: bool) -> None:
     delivery, inbox, other = Delivery(16), Inbox(), Inbox()
     delivery.open(0, inbox)
     if not alone:
@@ -643,7 +643,7 @@ def test_doubles_are_known_over_connections_and_by_publisher_and_life(alone: boo
     assert names == [("p", 1)] * 3 + [("q", 1), ("p", 2)], "the time is no part of a name"
 
 
-def test_columns_that_do_not_fit_say_nothing_about_doubles() -> None:
+def test_malformed_columns_do_not_affect_duplicate_detection() -> None:
     delivery, inbox = Delivery(8), Inbox()
     delivery.open(0, inbox)
     good = frame([0], [0])
@@ -741,7 +741,7 @@ def test_positions_that_do_not_fit_deliver_nothing(positions: bytes, again: byte
 
 
 @pytest.mark.parametrize("number", [-1, 1 << 32])
-def test_what_is_valid_for_no_number_of_a_subscription_is_malformed(number: int) -> None:
+def test_retained_messages_for_an_invalid_subscription_number_are_malformed(number: int) -> None:
     delivery, inbox = Delivery(8), Inbox()
     delivery.open(0, inbox)
     good = frame([0])
@@ -876,7 +876,7 @@ def test_somebody_else_answers() -> None:
         ([msgspec.structs.replace(WELCOME_BACK, held=b"\0\0\0", listed=0)], "Welcome.held is not a column of uint32"),
     ],
 )
-def test_a_session_that_is_not_told_in_full_is_none(answer: list[frames.ServerFrame], words: str) -> None:
+def test_an_incomplete_session_description_is_malformed(answer: list[frames.ServerFrame], words: str) -> None:
     protocol = ClientProtocol("lab", 77, 8, durable=Durable())
     protocol.connection_made()
     [ended] = protocol.receive(b"".join(map(encode_frame, answer)))
@@ -947,7 +947,7 @@ def test_the_end_gives_back_what_nobody_will_settle() -> None:
     assert (settled.lost, pending.lost, request.lost) == (False, True, True)
 
 
-def test_limits_leave_room_for_the_frame() -> None:
+def test_limits_leave_space_for_the_frame() -> None:
     limits = publication_limits(WELCOME)
     publishing = Publishing()
     publishing.connected(10, 1 << 20, WELCOME.frame_bytes)

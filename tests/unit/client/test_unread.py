@@ -162,7 +162,7 @@ def test_a_stream_of_a_durable_session_comes_again_when_it_is_read() -> None:
 
 
 @pytest.mark.full
-def test_what_is_valid_and_nobody_reads_is_not_lost(caplog: pytest.LogCaptureFixture) -> None:
+def test_unread_retained_messages_are_not_lost(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         config = small(queue_messages=200)
         async with LocalCluster(config=config) as cluster, cluster.connect("roof") as roof:
@@ -249,7 +249,7 @@ def test_what_was_left_is_taken_up_without_a_connection() -> None:
     run(main())
 
 
-def test_a_stream_that_nobody_reads_has_room_for_so_much_of_what_is_valid() -> None:
+def test_an_unread_stream_holds_a_bounded_number_of_retained_messages() -> None:
     delivery = Delivery(WINDOW)
     read, forgotten = Inbox(), Inbox("drop_oldest")
     delivery.open(0, read)
@@ -352,7 +352,7 @@ def test_only_these(caplog: pytest.LogCaptureFixture) -> None:
     assert told == "lab: closing subscription 0 (a > 1), subscription 2 (c > 1), left by an earlier program"
 
 
-def test_what_was_left_is_told_though_nothing_comes(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unread_resumed_subscription_is_logged_even_without_traffic(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with LocalCluster() as cluster:
             async with cluster.connect("lab", durable=True) as lab:

@@ -24,7 +24,7 @@ def check(filter: str, path: Path, *options: str) -> Result:
         ("no2 > 40", ""),
     ],
 )
-def test_it_is_said_why_nothing_matches(tmp_path: Path, filter: str, told: str) -> None:
+def test_check_explains_why_nothing_matches(tmp_path: Path, filter: str, told: str) -> None:
     path = tmp_path / "a.jsonl"
     path.write_text("".join(f'{{"no2": {n}, "level": "{n}"}}\n' for n in (30, 45, 60)))
     result = check(filter, path)
@@ -42,7 +42,7 @@ def test_what_a_cluster_refuses_is_not_counted(tmp_path: Path) -> None:
     assert result.stderr == "2 readings that a cluster refuses: the publication has 257 attributes, the limit is 256\n"
 
 
-def test_a_table_is_read_as_it_is_told(tmp_path: Path) -> None:
+def test_a_table_is_read_with_the_given_decimal_separator(tmp_path: Path) -> None:
     path = tmp_path / "a.csv"
     path.write_text("ort;n\nkai;1,234\nhof;8,125\n")
     result = check("n > 5", path)

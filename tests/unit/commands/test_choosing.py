@@ -119,7 +119,7 @@ def test_of_several_the_usual_one_is_meant_and_the_others_are_named(
     assert broker.urls == ["kittiwake://127.0.0.1:7400"]
 
 
-def test_where_nothing_tells_which_they_are_named(start: Start, asked: list[str], broker: FakeBroker) -> None:
+def test_an_ambiguous_choice_lists_the_clusters(start: Start, asked: list[str], broker: FakeBroker) -> None:
     lab, roof = start("lab", 7500), start("roof", 7600)
     for result, option in ((abort(), "--config NAME"), (kittiwake("pub", stdin='{"a": 1}'), "--url URL")):
         assert result.exit_code == 1
@@ -131,7 +131,9 @@ def test_where_nothing_tells_which_they_are_named(start: Start, asked: list[str]
     assert asked == broker.urls == []
 
 
-def test_clusters_of_one_name_are_told_apart_by_their_folders(start: Start, asked: list[str], tmp_path: Path) -> None:
+def test_clusters_of_one_name_are_distinguished_by_their_folders(
+    start: Start, asked: list[str], tmp_path: Path
+) -> None:
     start("lab", 7500, "a")
     start("lab", 7600, "b")
     result = abort("--config", "lab")

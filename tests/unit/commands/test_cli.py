@@ -66,7 +66,7 @@ def test_importing_it_imports_no_part_of_the_broker() -> None:
         (["autoscaler", "replay", "policy.yaml", "--on", "signals"], "pyarrow"),
     ],
 )
-def test_without_the_broker_it_says_which_extra(command: list[str], missing: str, tmp_path: Path) -> None:
+def test_without_the_broker_it_names_the_extra(command: list[str], missing: str, tmp_path: Path) -> None:
     code = f"import sys; sys.modules[{missing!r}] = None; from actors.cli import main; main({command!r})"
     environment = {**os.environ, "HOME": str(tmp_path)}
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False)
@@ -76,7 +76,7 @@ def test_without_the_broker_it_says_which_extra(command: list[str], missing: str
     assert "Traceback" not in done.stderr
 
 
-def test_whatever_an_extra_brings_is_told_by_the_extra() -> None:
+def test_a_missing_optional_package_is_reported_with_its_extra() -> None:
     pyproject = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
     imported = {"pyyaml": "yaml", "prometheus-client": "prometheus_client", "protobuf": "google"}
     for extra in ("broker", "analytics"):
@@ -147,7 +147,7 @@ def test_every_command_is_in_one_group_with_its_own_words() -> None:
         ("xyzzy", "No such command 'xyzzy'."),
     ],
 )
-def test_a_command_that_is_none_is_told_what_is_like_it(typed: str, said: str) -> None:
+def test_an_unknown_command_gets_a_suggestion(typed: str, said: str) -> None:
     result = kittiwake(typed)
     assert (result.exit_code, result.stderr.splitlines()[-1]) == (2, f"Error: {said}")
     assert set(ALSO_CALLED.values()) <= {words[0] for words in COMMANDS if words}
@@ -333,14 +333,14 @@ def test_pub(broker: FakeBroker) -> None:
 @pytest.mark.parametrize(
     ("given", "passed"), [((), 0.0), (("60",), 60.0), (("inf",), float("inf")), (("0.5",), 0.5), (("10m",), 600.0)]
 )
-def test_pub_passes_validity_on(broker: FakeBroker, given: tuple[str, ...], passed: float) -> None:
+def test_pub_passes_on_the_time_to_live(broker: FakeBroker, given: tuple[str, ...], passed: float) -> None:
     arguments = ("--valid-for", *given) if given else ()
     assert kittiwake("pub", *arguments, stdin='{"no2": 45.0}').exit_code == 0
     assert set(broker.validities) == {passed}
 
 
 @pytest.mark.parametrize("given", ["-1", "nan", "soon"])
-def test_pub_refuses_what_is_no_validity(broker: FakeBroker, given: str) -> None:
+def test_pub_refuses_an_invalid_time_to_live(broker: FakeBroker, given: str) -> None:
     result = kittiwake("pub", "--valid-for", given, stdin='{"no2": 45.0}')
     assert result.exit_code == 2
     assert "is not a" in result.stderr
@@ -425,7 +425,7 @@ def test_sub_without_a_filter_prints_everything(broker: FakeBroker, filters: tup
         ),
     ],
 )
-def test_sub_says_on_a_terminal_why_nothing_can_come(
+def test_sub_explains_on_a_terminal_why_nothing_can_come(
     broker: FakeBroker, monkeypatch: pytest.MonkeyPatch, filters: list[str], told: list[str]
 ) -> None:
     monkeypatch.setattr(subscribe, "SILENT_S", 0.0)
@@ -466,7 +466,7 @@ def test_sub_refuses_a_bad_filter_before_it_connects(broker: FakeBroker) -> None
         (["no2"], "without quotes the shell takes < and > for itself: kittiwake sub 'no2 > 40'"),
     ],
 )
-def test_sub_tells_who_forgot_the_quotes(broker: FakeBroker, filters: list[str], hint: str) -> None:
+def test_sub_points_out_missing_quotes(broker: FakeBroker, filters: list[str], hint: str) -> None:
     result = kittiwake("sub", *filters)
     assert result.exit_code == 1
     assert result.stderr.splitlines()[-1] == hint
@@ -487,7 +487,7 @@ def test_sub_passes_its_policy_on(broker: FakeBroker) -> None:
 
 
 @pytest.mark.usefixtures("feed")
-def test_sub_asks_for_what_is_valid(broker: FakeBroker) -> None:
+def test_sub_requests_retained_messages(broker: FakeBroker) -> None:
     assert kittiwake("sub", "no2 > 40", "--initial", "valid", "--limit", "1").exit_code == 0
     assert kittiwake("sub", "no2 > 40", "--limit", "1").exit_code == 0
     assert broker.initials == ["valid", "none"]
@@ -683,7 +683,7 @@ def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     return fake
 
 
-def test_scale_waits_and_says_what_was_done(admin: FakeAdmin) -> None:
+def test_scale_waits_and_reports_what_was_done(admin: FakeAdmin) -> None:
     result = kittiwake("scale", "matchers=3", "exit_points=2")
     assert result.exit_code == 0
     assert admin.asked == [("scale", {"matchers": 3, "exit_points": 2, "strategy": None, "wait": False}), ("wait", 3)]
@@ -720,7 +720,7 @@ def test_scale_need_not_wait(admin: FakeAdmin) -> None:
     assert "running, 64 of at least 2730 key groups moved" in result.stdout
 
 
-def test_stop_swap_is_not_offered_and_says_what_it_stops(admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_swap_is_not_offered_and_reports_what_it_stops(admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "stop_swap" not in kittiwake("scale", "--help").output
     monkeypatch.setitem(RUNNING, "strategy", "stop_swap")
     result = kittiwake("scale", "matchers=3", "--strategy", "stop_swap", "--no-wait")
@@ -782,7 +782,7 @@ def test_a_target_that_is_none_is_a_usage_error(arguments: list[str], said: str,
     assert admin.asked == []
 
 
-def test_what_the_coordinator_refuses_is_said_in_its_words(admin: FakeAdmin) -> None:
+def test_a_refusal_is_reported_with_the_coordinators_message(admin: FakeAdmin) -> None:
     admin.refusal = "matcher 9 is not in the cluster; its slots are 0, 1"
     result = kittiwake("replace", "matcher", "9")
     assert result.exit_code == 1

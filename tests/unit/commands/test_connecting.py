@@ -26,7 +26,7 @@ from tests.support.clients.fake_broker import FakeBroker
 __all__ = ["broker"]
 
 
-def test_a_slow_connection_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_connection_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread prints the notice; this test's connection completes only after that."""
     monkeypatch.setattr(progress, "WAIT_LIMIT_S", 0.0)
     said: list[str] = []
@@ -55,7 +55,7 @@ def test_a_slow_connection_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.full
-def test_a_refused_connection_is_told_in_the_systems_words() -> None:
+def test_a_refused_connection_is_reported_with_the_system_error() -> None:
     with socket.socket() as bound:  # nobody listens there
         bound.bind(("127.0.0.1", 0))
         port = bound.getsockname()[1]
@@ -67,7 +67,7 @@ def test_a_refused_connection_is_told_in_the_systems_words() -> None:
             asyncio.run(main())
 
 
-def test_the_trouble_of_several_addresses_is_told_once() -> None:
+def test_the_failure_of_several_addresses_is_reported_once() -> None:
     refused = "[Errno 111] Connect call failed ('{}', 7400)"
     both = OSError(f"Multiple exceptions: {refused.format('::1')}, {refused.format('127.0.0.1')}")
     assert trouble_of(both) == "Connection refused"
@@ -102,7 +102,7 @@ def test_without_a_terminal_the_password_is_in_the_environment() -> None:
     assert (found.returncode, found.stderr) == (1, said)
 
 
-def test_who_needs_a_login_is_told_how(broker: FakeBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_login_is_reported_with_instructions(broker: FakeBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(url: str, **login: object) -> None:
         raise ConnectionLostError("this cluster has users", reason_code="login")
 

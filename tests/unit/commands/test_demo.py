@@ -160,7 +160,7 @@ def test_a_lost_process_ends_it() -> None:
         run_demo(FakeBroker(), lost=lost)
 
 
-def test_the_innermost_exception_is_told() -> None:
+def test_the_innermost_exception_is_reported() -> None:
     inner = KeyError("a")
     assert _first(BaseExceptionGroup("g", [ExceptionGroup("h", [inner]), ValueError()])) is inner
 
@@ -179,7 +179,7 @@ def test_oracle_processes_agree_with_the_evaluator() -> None:
     assert any(bits)
 
 
-def test_an_oracle_that_fails_says_why() -> None:
+def test_an_oracle_that_fails_reports_why() -> None:
     with Oracle(Source(None, 10), ["no2 >"], 1) as oracle, pytest.raises(RuntimeError, match="expected a value"):
         oracle.result()
     with Oracle(Source(None, 10**9), ["no2 > 1"], 2):

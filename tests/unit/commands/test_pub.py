@@ -63,7 +63,7 @@ def test_a_file_as_an_argument(broker: FakeBroker, tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_a_terminal_is_told_what_to_type_and_what_became_of_it() -> None:
+def test_a_terminal_shows_what_to_type_and_the_outcome() -> None:
     """Ctrl-C leaves the counts on a line of their own."""
     terminal, end = os.openpty()
     command = [sys.executable, "-c", AT_A_TERMINAL]

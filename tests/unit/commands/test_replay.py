@@ -64,7 +64,7 @@ def test_without_a_time_nothing_is_sent(broker: FakeBroker, tmp_path: Path) -> N
     assert replay(str(path)).exit_code == 0
 
 
-def test_what_was_decided_about_a_table_is_said(broker: FakeBroker, tmp_path: Path) -> None:
+def test_the_detected_table_format_is_reported(broker: FakeBroker, tmp_path: Path) -> None:
     path = tmp_path / "t.csv"
     path.write_text("Kai report\n\nort;n\nkai;1,5\nhof;n/a\n")
     result = replay(str(path))

@@ -86,7 +86,7 @@ def test_it_ends_the_one_that_runs_and_waits_for_its_processes(start: Start, mem
     assert result.stdout == ""
 
 
-def test_without_one_it_says_so(tmp_path: Path) -> None:
+def test_stop_reports_that_no_cluster_runs(tmp_path: Path) -> None:
     assert stop().exit_code == 1
     assert stop().stderr == "Error: no cluster runs here (`kittiwake up` starts one)\n"
     mine = tmp_path / "mine.yaml"

@@ -193,7 +193,7 @@ def test_it_fits_at_any_size(width: int, height: int) -> None:
         assert all(line.count("\x1b[") == 2 * line.count("\x1b[0m") for line in painted), "a colour runs on"
 
 
-def test_columns_go_by_how_little_they_tell() -> None:
+def test_the_least_informative_columns_are_dropped_first() -> None:
     heads = [screen(view(), width, 30)[3].split() for width in (120, 90, 70, 50, 30)]
     assert "PID" in heads[0]
     assert "PID" not in heads[1]
@@ -236,7 +236,7 @@ def test_what_is_not_known_is_not_shown_as_0() -> None:
         assert ("in -/s  out -/s" in "\n".join(lines)) == (status["measures"] is not None)
 
 
-def test_trouble_and_a_running_operation_are_said() -> None:
+def test_problems_and_a_running_operation_are_shown() -> None:
     shown = view(status={"operation": RUNNING}, trouble="as of 12:00:00: the coordinator does not answer")
     text = "\n".join(screen(shown, 120, 30))
     assert "as of 12:00:00" in text
@@ -325,7 +325,7 @@ def test_the_autoscalers_decisions_are_shown(monkeypatch: pytest.MonkeyPatch) ->
     ]
 
 
-def test_without_a_terminal_it_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_terminal_it_explains_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
     result = top(monkeypatch)
     assert result.exit_code == 2
     assert "use --once or --json" in result.output
@@ -384,7 +384,7 @@ def drawn(seen: str) -> list[str]:
 
 
 @conversation
-async def test_it_draws_resizes_says_trouble_and_gives_the_terminal_back() -> None:
+async def test_it_draws_resizes_shows_problems_and_restores_the_terminal() -> None:
     with a_terminal() as terminal:
         before = terminal.settings()
         live = Live(admin(SMALL, SMALL, None), terminal.keys, terminal.out)

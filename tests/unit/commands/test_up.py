@@ -105,7 +105,7 @@ def test_the_hints_name_the_cluster_where_others_run(launched: Launched, monkeyp
     assert f"  kittiwake sub --url {ENDPOINTS[0]}          everything" in kittiwake("up").stderr
 
 
-def test_it_says_who_gets_in(launched: Launched, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_reports_who_may_log_in(launched: Launched, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mine.yaml"
     path.write_text("client_port: {host: 0.0.0.0, insecure: true}\ndata_directory: data\noutput: {path: output}\n")
     assert (
@@ -139,7 +139,7 @@ def test_the_command_line_goes_before_the_file_which_keeps_its_name(launched: La
     assert "output:" not in said
 
 
-def test_a_file_without_output_writes_none_and_is_told_which_lines_do(launched: Launched, tmp_path: Path) -> None:
+def test_a_file_without_output_writes_none_and_up_shows_how_to_enable_it(launched: Launched, tmp_path: Path) -> None:
     path = tmp_path / "mine.yaml"
     path.write_text("name: mine\n")
     lines = kittiwake("up", "--config", str(path)).stderr.splitlines()
@@ -151,7 +151,7 @@ def test_a_file_without_output_writes_none_and_is_told_which_lines_do(launched: 
     assert launched.configs[1].output.path == "output"
 
 
-def test_it_says_that_it_goes_on_where_an_earlier_version_was(
+def test_it_reports_that_it_resumes_from_an_earlier_version(
     launched: Launched, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "work" / "data").mkdir(parents=True)
@@ -192,7 +192,7 @@ def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> N
     ]
 
 
-def test_each_death_of_the_coordinator_is_told_once() -> None:
+def test_each_death_of_the_coordinator_is_reported_once() -> None:
     incidents = Incidents()
     lives = [
         {"coordinator": {"pid": pid, "incarnation": life}} for pid, life in ((5, 1), (5, 1), (6, 2), (6, 2), (5, 3))
@@ -201,7 +201,7 @@ def test_each_death_of_the_coordinator_is_told_once() -> None:
     assert [incidents.news(STATUS | life) for life in lives] == [[], [], [told], [], [told]]
 
 
-def test_a_cluster_that_was_there_before_says_what_it_goes_on_with() -> None:
+def test_a_restarted_cluster_reports_what_it_resumes_with() -> None:
     rows = [("connection_point", 3), ("access_point", 0), ("matcher", 0), ("matcher", 0), ("exit_point", 0)]
     members = [
         {"layer": layer, "slot": slot, "state": "serving", "counters": {"valid_publications": valid}}

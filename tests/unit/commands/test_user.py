@@ -80,7 +80,7 @@ def test_what_cannot_be_done_changes_nothing(path: Path, words: tuple[str, ...],
     assert path.read_text() == before
 
 
-def test_a_mistake_in_the_file_is_told_and_nothing_is_written_over_it(path: Path) -> None:
+def test_a_mistake_in_the_file_is_reported_and_the_file_is_not_overwritten(path: Path) -> None:
     path.parent.mkdir()
     path.write_text("roles: {a: {receive: x >}}\n")
     result = user("add", "anna", "--role", "a")
@@ -244,7 +244,7 @@ def test_an_empty_file_of_keys_does_not_block_disabling_a_user(path, cluster, wa
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-def test_check_says_why_a_user_gets_no_alarms(path, monkeypatch, is_running):
+def test_check_explains_why_a_user_gets_no_alarms(path, monkeypatch, is_running):
     texts = {"warm": "t > 0 then when t > 8 per truck", "own": "t > 0 then when t > 8 per customer, truck"}
     if is_running:
         listed = [

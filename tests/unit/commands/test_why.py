@@ -157,7 +157,7 @@ def test_what_is_no_publication_has_no_answer(data: str | bytes, said: str) -> N
         ('{"a": "\\ud800"}', "lone surrogate"),
     ],
 )
-def test_what_the_matchers_would_refuse_is_said_here(data: str, said: str, admin: FakeAdmin) -> None:
+def test_what_the_matchers_would_refuse_is_reported_by_the_command(data: str, said: str, admin: FakeAdmin) -> None:
     for subscription in ("a > 1", "lab/0"):
         result = why(subscription, "-", stdin=data)
         assert result.exit_code == 1

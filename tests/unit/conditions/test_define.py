@@ -206,7 +206,7 @@ async def test_a_condition_with_a_full_queue_does_not_wait_for_its_own_results()
 
 
 @simulated
-async def test_a_condition_whose_session_is_lost_begins_anew_and_says_so():
+async def test_a_condition_whose_session_is_lost_restarts_and_reports_it():
     async with LocalCluster() as cluster, cluster.connect() as client:
         await client.define("c", COUNT)
         await client.publish({"station": "a", "x": 1})

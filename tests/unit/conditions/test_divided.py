@@ -124,7 +124,7 @@ async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(mon
 
 
 @simulated
-async def test_the_giver_receives_its_former_keys_until_the_cut_is_on_disk(monkeypatch):
+async def test_the_donor_receives_its_former_keys_until_the_cut_is_on_disk(monkeypatch):
     cut, waiting = Divisions._cut, []
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("count", COUNT)
@@ -276,7 +276,7 @@ async def test_an_edit_reaches_all_parts_while_the_layer_changes():
 
 
 @simulated
-async def test_the_list_says_why_a_condition_runs_on_one_core():
+async def test_the_list_explains_why_a_condition_runs_on_one_core():
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("best", "x is number then top 3 by x desc within 1h")
         await client.define("brief", f"{HIGH} lifetime 1h")

@@ -42,7 +42,7 @@ def test_results_are_published_within_the_credit_and_settled_when_acknowledged()
     assert (first.first_sequence, len(first.keys), consumed, second.first_sequence) == (7, 2, frames.Consumed(107), 9)
 
 
-def test_after_a_gap_it_connects_anew_once_all_before_is_acknowledged():
+def test_after_a_gap_it_reconnects_once_everything_earlier_is_acknowledged():
     runner = resumed()
     assert [len(one.keys) for one in tell(runner, 1, 5)] == [1]
     assert acknowledge(runner, 1) == [frames.Consumed(101), frames.Goodbye()]

@@ -27,7 +27,7 @@ def seen(one):
     ],
 )
 @simulated
-async def test_a_shared_rule_tells_what_a_private_one_does_and_nobody_else_notices(rule):
+async def test_a_shared_rule_emits_what_a_private_one_does_and_nobody_else_notices(rule):
     async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as client:
         shared, own = await client.subscribe(shared=True, **rule), await client.subscribe(**rule)
         plain = await client.subscribe("exists condition")
@@ -89,7 +89,7 @@ async def test_a_context_cannot_be_shared(text):
 
 
 @simulated
-async def test_shared_rules_leave_room_for_other_valid_publications_and_known_keys_stay_current():
+async def test_shared_rules_leave_space_for_other_retained_messages_and_known_keys_stay_current():
     async with LocalCluster(config=Config(valid=ValidSettings(publications=8))) as cluster, cluster.connect() as client:
         await client.subscribe(f"{COUNT} shared")
         await client.publish_many([{"station": number, "x": 1} for number in range(20)])
@@ -101,7 +101,7 @@ async def test_shared_rules_leave_room_for_other_valid_publications_and_known_ke
 
 
 @simulated
-async def test_why_judges_a_reading_by_the_filter_before_a_shared_rule():
+async def test_why_evaluates_a_reading_by_the_filter_before_a_shared_rule():
     async with LocalCluster() as cluster, cluster.connect("wall") as client:
         counts = await client.subscribe(f"{COUNT} shared")
         assert (await cluster.admin.why({"x": 1}, client_id="wall", number=counts.id))["matches"]

@@ -71,7 +71,7 @@ def test_filters_are_held_to_the_role_s_work() -> None:
     assert 150 < later < 300
 
 
-def test_valid_publications_beyond_the_role_s_limit_are_delivered_and_not_kept() -> None:
+def test_retained_messages_beyond_the_limit_of_the_role_are_delivered_but_not_stored() -> None:
     edge = edge_for(valid_publications=2)
     for user in ("pza", "other"):
         connection = enter(edge, user)

@@ -154,7 +154,7 @@ def test_a_second_death_sends_again_what_the_first_recovery_sent() -> None:
     assert runs_of(edge) == [[("lab", 1, 2)]]
 
 
-def test_resume_of_another_view_or_said_again_does_nothing() -> None:
+def test_a_repeated_resume_or_one_for_another_view_does_nothing() -> None:
     edge = Edge()
     client = edge.login()
     edge.say(client, publish(1))
@@ -172,7 +172,7 @@ def test_resume_of_another_view_or_said_again_does_nothing() -> None:
 
 
 @pytest.mark.parametrize("message", [Commit(2), Abort(3), prepare(view(3))])
-def test_a_coordinator_that_goes_on_has_said_resume_in_an_earlier_life(message: Message) -> None:
+def test_a_later_message_of_a_restarted_coordinator_implies_resume(message: Message) -> None:
     edge = Edge()
     client = edge.login()
     edge.say(client, publish(1))
@@ -394,7 +394,7 @@ def test_a_client_that_leaves_before_the_rebuild_is_removed_after_it() -> None:
     assert changes_of(edge) == [], "once"
 
 
-def test_an_acknowledgement_of_before_the_recovery_is_void() -> None:
+def test_an_acknowledgement_from_before_the_recovery_is_ignored() -> None:
     """The publication is retransmitted and could match the publisher's next subscription, so it is not acknowledged."""
     edge = Edge()
     client = edge.login()
@@ -491,7 +491,7 @@ def test_what_was_delivered_before_is_not_delivered_again_and_counts_as_delivere
     assert edge.machine.gauges()["duplicates"] == 1
 
 
-def test_a_double_is_left_out_for_everybody_whoever_it_matches_now() -> None:
+def test_a_duplicate_is_dropped_even_for_subscribers_that_match_it_only_now() -> None:
     edge = Edge()
     one, first = listening(edge, "a")
     two, second = listening(edge, "b")
@@ -501,7 +501,7 @@ def test_a_double_is_left_out_for_everybody_whoever_it_matches_now() -> None:
     assert (sequences_of(edge, one), sequences_of(edge, two)) == ([1], [2])
 
 
-def test_another_life_of_a_publisher_begins_anew() -> None:
+def test_a_new_publisher_instance_starts_a_new_sequence() -> None:
     edge = Edge()
     client, session = listening(edge)
     edge.deliver((1, 9, [(session, [0])]))
@@ -513,7 +513,7 @@ def test_another_life_of_a_publisher_begins_anew() -> None:
     assert sequences_of(edge, client) == [9, 1]
 
 
-def test_a_double_waits_as_long_as_its_first_copy_waits_for_a_place() -> None:
+def test_a_duplicate_waits_as_long_as_its_first_copy_waits_for_space() -> None:
     edge = Edge()
     client, session = listening(edge, receive_window=1)
     rows: list[Any] = [(number, number, [(session, [0])]) for number in range(1, 8)]
@@ -539,7 +539,7 @@ def test_a_double_waits_as_long_as_its_first_copy_waits_for_a_place() -> None:
     assert sorted(told) == [101, 102, 103, 104, 105, 106, 107]
 
 
-def test_a_double_for_a_client_that_has_left_holds_nobody_up() -> None:
+def test_a_duplicate_for_a_client_that_has_left_holds_nobody_up() -> None:
     edge = Edge()
     client, session = listening(edge, receive_window=1)
     for number in range(1, 8):
@@ -554,7 +554,7 @@ def test_a_double_for_a_client_that_has_left_holds_nobody_up() -> None:
     assert tokens_of(edge) == [107]
 
 
-def test_a_message_of_nothing_but_doubles_writes_nothing() -> None:
+def test_a_message_of_nothing_but_duplicates_writes_nothing() -> None:
     edge = Edge()
     client, session = listening(edge)
     edge.deliver((1, 1, [(session, [0])]))
@@ -570,7 +570,7 @@ def test_a_message_of_nothing_but_doubles_writes_nothing() -> None:
 # The rest ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_view_change_that_was_underway_is_forgotten() -> None:
+def test_a_pending_view_change_is_discarded() -> None:
     edge = Edge()
     client = edge.login()
     edge.say(client, publish(1))
@@ -590,7 +590,7 @@ def test_a_connection_point_of_no_view_has_nothing_to_do_and_goes() -> None:
     assert out == [Flush()]
 
 
-def test_columns_of_a_share_without_its_doubles_fit() -> None:
+def test_the_columns_of_a_share_stay_consistent_without_its_duplicates() -> None:
     edge = Edge()
     client, session = listening(edge)
     edge.subscribe(client, 1)

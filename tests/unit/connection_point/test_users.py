@@ -67,7 +67,7 @@ def test_a_certificate_is_enough(edge: Edge) -> None:
 
 
 @pytest.mark.full
-def test_every_refusal_is_told_after_a_second_with_the_same_bytes(edge: Edge) -> None:
+def test_every_refusal_is_sent_after_a_second_with_the_same_bytes(edge: Edge) -> None:
     """An unknown name, a wrong secret, a disabled user, one with no secret, a wrong password: 2,000 of each."""
     for _ in range(20):
         refused = []
@@ -85,13 +85,13 @@ def test_every_refusal_is_told_after_a_second_with_the_same_bytes(edge: Edge) ->
     assert edge.to_peers() == []
 
 
-def test_who_says_no_name_is_told_that_there_are_users(edge: Edge) -> None:
+def test_an_anonymous_client_learns_that_a_login_is_required(edge: Edge) -> None:
     connection = say(edge, hello("lab"))
     edge.pass_ms(REFUSED_MS)
     assert edge.bye(connection) == frames.Bye("login", NOBODY)
 
 
-def test_a_client_id_of_others_is_refused_before_a_home_is_told(edge: Edge) -> None:
+def test_another_users_client_id_is_refused_before_its_home_is_revealed(edge: Edge) -> None:
     """The client that holds the id, durable or not, is unaffected."""
     owner = say(edge, greeting("pza", client_id="pza/1"))
     edge.heard(owner)
@@ -157,7 +157,7 @@ def test_the_time_to_log_in_does_not_count_what_a_check_takes(edge: Edge) -> Non
     assert isinstance(edge.heard(connection)[0], frames.Welcome)
 
 
-def test_a_client_that_leaves_during_its_check_is_forgotten(edge: Edge) -> None:
+def test_a_client_that_leaves_during_its_check_is_dropped(edge: Edge) -> None:
     connection = say(edge, greeting("maria", "chosen"))
     edge.close(connection)
     edge.feed(Authenticated(connection, None))

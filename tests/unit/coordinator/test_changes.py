@@ -302,7 +302,7 @@ def test_a_client_that_moved_after_a_cancelled_removal_gets_a_view_change() -> N
     assert control.sent(Commit).count(last) == 1
 
 
-def test_what_was_said_of_an_earlier_asking_is_not_taken_for_the_present_one() -> None:
+def test_a_reply_to_an_earlier_request_does_not_answer_the_current_one() -> None:
     control = Control(layers(connection_points=2)).serve()
     last = Peer(CONNECTION_POINT, 1)
     control.silent = {last}
@@ -381,7 +381,7 @@ def test_it_is_aborted_when_answers_are_too_late() -> None:
     assert control.operation()["steps"][0]["outcome"] == "aborted"
 
 
-def test_it_is_aborted_when_a_role_says_that_it_cannot() -> None:
+def test_it_is_aborted_when_a_slice_reports_that_it_cannot_proceed() -> None:
     control = growing()
     assert control.say(M1, Failed(1, "of another time")) == []
     out = control.say(M1, Failed(2, "digests differ"))
@@ -567,7 +567,7 @@ def test_a_slot_is_not_taken_again_before_its_process_has_left() -> None:
 # Restarts ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_new_life_aborts_what_was_not_decided() -> None:
+def test_a_restarted_coordinator_aborts_an_undecided_change() -> None:
     for until in (Prepare, Begin):
         control = Control(layers()).serve()
         control.ask("scale", matchers=2, strategy="all_at_once")
@@ -588,7 +588,7 @@ def test_a_new_life_aborts_what_was_not_decided() -> None:
         assert again.machine._shared.view.epoch == 3, "a number is used once"
 
 
-def test_a_new_life_brings_to_its_end_what_was_decided() -> None:
+def test_a_restarted_coordinator_completes_a_decided_change() -> None:
     for until in (Commit, Retire):
         control = Control(layers(matchers=2)).serve()
         control.ask("scale", matchers=1, strategy="all_at_once")
@@ -605,7 +605,7 @@ def test_a_new_life_brings_to_its_end_what_was_decided() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["while it waits for others", "when it goes on"])
-def test_a_new_life_does_not_wait_for_who_had_left_an_earlier_view(late: bool) -> None:
+def test_a_restarted_coordinator_does_not_wait_for_slices_that_left_an_earlier_view(late: bool) -> None:
     """A slice that left earlier does not know about the later view change, and never replies."""
     gone = Peer(ACCESS_POINT, 1)
     control = Control(layers(access_points=2)).serve()
@@ -636,7 +636,7 @@ def test_a_new_life_does_not_wait_for_who_had_left_an_earlier_view(late: bool) -
     assert sorted(again.running) == [AP, CP, EP, M0, M1]
 
 
-def test_a_new_life_goes_on_with_the_waves() -> None:
+def test_a_restarted_coordinator_continues_the_waves() -> None:
     control = Control(layers()).serve()
     control.ask("scale", matchers=4)
     while not control.sent(Retire):
@@ -651,7 +651,7 @@ def test_a_new_life_goes_on_with_the_waves() -> None:
     assert fewest_moves(owners, [0, 1, 2, 3]) == 0
 
 
-def test_a_new_life_at_rest_has_everyone_confirm_and_serves() -> None:
+def test_a_coordinator_restarted_at_rest_has_everyone_confirm_and_serves() -> None:
     control = Control(layers(matchers=2)).serve()
     again = control.restart()
     again.rejoin()
@@ -665,7 +665,7 @@ def test_a_new_life_at_rest_has_everyone_confirm_and_serves() -> None:
     assert again.slots() == [0, 1, 2]
 
 
-def test_a_new_life_before_the_first_view_starts_anew() -> None:
+def test_a_coordinator_restarted_before_the_first_view_starts_from_scratch() -> None:
     control = Control(layers())
     former = dict(control.running)
     control.running.clear()
@@ -735,7 +735,7 @@ def test_nothing_is_changed_before_it_serves_nor_while_roles_are_lost() -> None:
     assert control.ask("transitions") == {"operations": []}
 
 
-def test_the_history_tells_of_a_running_operation_how_long_it_takes() -> None:
+def test_the_history_reports_the_duration_of_a_running_operation() -> None:
     control = growing()
     control.pass_ms(300)
     operation = control.operation()

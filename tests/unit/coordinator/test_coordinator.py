@@ -152,7 +152,7 @@ def test_who_joins_again_is_not_let_in_twice() -> None:
     assert machine.state is State.SERVING
 
 
-def test_a_role_that_says_nothing_is_dead_and_another_incarnation_takes_its_slot() -> None:
+def test_a_silent_slice_is_dead_and_another_incarnation_takes_its_slot() -> None:
     machine = serving()
     for now_ms in range(1_000, 2_500, 50):
         machine.handle(Tick(now_ms))
@@ -185,7 +185,7 @@ def test_a_role_whose_lane_is_down_is_lost_at_once() -> None:
     machine.handle(LaneUp(Peer(MATCHER, 9)))
 
 
-def test_the_status_tells_what_is_known() -> None:
+def test_the_status_reports_what_is_known() -> None:
     machine = started()
     machine.handle(Received(SLOTS[0], join(SLOTS[0])))
     before = rows(machine)
@@ -237,7 +237,7 @@ def test_the_newest_login_wins_over_connection_points() -> None:
     assert machine.status()["sessions"] == 0
 
 
-def test_a_client_that_changed_its_place_is_told_so_in_whichever_order_that_was_heard() -> None:
+def test_a_client_that_logs_in_elsewhere_is_notified_in_either_order_of_reports() -> None:
     """The coordinator cannot order two sessions of one client instance; a wrongly closed one reconnects."""
     for first, second in ((0, 1), (1, 0)):
         machine = serving()
@@ -263,7 +263,7 @@ def test_other_names_are_other_clients() -> None:
     assert machine.status()["sessions"] == 2
 
 
-def test_stopping_says_goodbye_to_clients_first() -> None:
+def test_stopping_disconnects_clients_first() -> None:
     machine = serving()
     assert machine.stop() == [Send(Peer(CONNECTION_POINT, slot), DisconnectClients()) for slot in (0, 1)]
     assert machine.status()["state"] == "stopping"
@@ -388,7 +388,7 @@ def test_the_view_of_a_role_is_the_next_one_after_retire_and_not_after_an_abort(
         assert dialled(out) == dials
 
 
-def test_a_role_lets_go_of_those_who_have_gone_and_says_when_it_can_go_itself() -> None:
+def test_a_slice_releases_departed_peers_and_reports_when_it_can_leave() -> None:
     role = role_in(view(1), Peer(ACCESS_POINT, 0))
     gone = member(MATCHER, 0)
     assert role.handle(Received(COORDINATOR_PEER, Gone(gone))) == [Disconnect(gone)]

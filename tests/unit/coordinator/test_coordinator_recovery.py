@@ -148,7 +148,7 @@ def test_a_death_step_by_step() -> None:
 
 
 @pytest.mark.parametrize("dead", EVERYONE)
-def test_whoever_dies_is_brought_back(dead: Peer) -> None:
+def test_any_slice_that_dies_is_restarted(dead: Peer) -> None:
     control = served()
     former = control.running[dead]
     control.die(dead)
@@ -211,7 +211,7 @@ def test_a_connection_points_sessions_die_with_it_and_it_comes_to_its_door_again
     assert control.sent(Serve) == [CP, CP1]
 
 
-def test_what_a_dead_one_still_says_counts_for_nothing() -> None:
+def test_messages_from_a_dead_slice_are_ignored() -> None:
     control = served()
     zombie = control.running[M1]
     control.die(M1)
@@ -225,7 +225,7 @@ def test_what_a_dead_one_still_says_counts_for_nothing() -> None:
     assert control.running[M1] != zombie
 
 
-def test_the_status_says_how_long_each_phase_took() -> None:
+def test_the_status_reports_how_long_each_phase_took() -> None:
     control = served()
     control.die(M1)
     control.pass_ms(200)
@@ -246,7 +246,7 @@ def test_the_status_says_how_long_each_phase_took() -> None:
 
 @pytest.mark.parametrize("second", [M0, M1, CP, EP])
 @pytest.mark.parametrize("phase", ["start", "connect", "rebuild"])
-def test_a_further_death_begins_it_anew(phase: str, second: Peer) -> None:
+def test_a_further_death_restarts_the_recovery(phase: str, second: Peer) -> None:
     control = served()
     control.die(M1)
     to(control, phase)
@@ -382,7 +382,7 @@ def test_others_may_die_while_one_cannot_be_started() -> None:
 # View changes and targets ------------------------------------------------------------------------------------------
 
 
-def test_targets_are_refused_and_told_why() -> None:
+def test_targets_are_refused_with_a_reason() -> None:
     control = served()
     control.die(M1)
     control.die(EP)
@@ -452,7 +452,7 @@ def leaving(control: Control) -> int:
     return incarnation
 
 
-def test_a_leaver_that_dies_is_not_brought_back_and_all_that_was_underway_is_sent_again() -> None:
+def test_a_leaver_that_dies_is_not_restarted_and_everything_in_flight_is_resent() -> None:
     control = served()
     incarnation = leaving(control)
     control.die(M1)
@@ -465,7 +465,7 @@ def test_a_leaver_that_dies_is_not_brought_back_and_all_that_was_underway_is_sen
     assert control.operation()["state"] == "done"
 
 
-def test_a_leaver_is_told_of_a_recovery_too_and_goes_when_it_has_left() -> None:
+def test_a_leaver_is_notified_of_a_recovery_too_and_goes_when_it_has_left() -> None:
     control = served()
     leaving(control)
     control.die(EP)
@@ -491,7 +491,7 @@ def test_a_leaver_is_told_of_a_recovery_too_and_goes_when_it_has_left() -> None:
 
 
 @pytest.mark.parametrize("phase", ["start", "connect", "rebuild"])
-def test_its_next_life_begins_the_recovery_anew(phase: str) -> None:
+def test_a_restarted_coordinator_restarts_the_recovery(phase: str) -> None:
     control = served()
     control.die(M1)
     to(control, phase)
@@ -555,7 +555,7 @@ def test_a_connection_point_that_dies_with_the_coordinator_comes_to_its_door_aga
     assert [one.client_address for one in control.said if isinstance(one, Spawn) and one.peer == CP1] == ["door 1"]
 
 
-def test_where_everything_has_ended_the_configuration_says_where_doors_are() -> None:
+def test_after_a_full_stop_the_configuration_determines_the_listener_addresses() -> None:
     control = served(connection_points=2).restart(cold=True)
     assert {one.client_address for one in control.said if isinstance(one, Spawn)} == {""}
 
@@ -627,7 +627,7 @@ def test_a_cold_start_goes_to_the_sizes_of_a_configuration_that_has_changed() ->
     assert again.operation() == control.operation(), "the configuration is as it was"
 
 
-def test_a_cold_start_that_cannot_go_to_the_sizes_of_the_configuration_says_why() -> None:
+def test_a_cold_start_that_cannot_go_to_the_sizes_of_the_configuration_reports_why() -> None:
     control = served()
     control.config = layers(matchers=1)
     control = control.restart(cold=True)

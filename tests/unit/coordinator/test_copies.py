@@ -132,7 +132,7 @@ def test_a_matcher_whose_copies_are_dead_too_is_waited_for():
     assert partitions(control) == ((0, 1),)
 
 
-def test_a_matcher_that_is_being_rebuilt_does_not_stand_in():
+def test_a_matcher_that_is_being_rebuilt_is_not_used_as_a_substitute():
     control = served().restart(cold=True)
     control.silent.add(CP)
     control.settle()

@@ -160,7 +160,7 @@ def test_idle_devices_spread_after_growth_at_the_configured_pace():
     assert not model.machine.observed().rebalancing
 
 
-def test_a_saturated_giver_is_relieved_until_the_demand_is_even():
+def test_a_saturated_donor_is_relieved_until_the_demand_is_even():
     model = Model(2, capacity=1000)
     model.add(48, 40)
     model.add(22, 40, slot=1)
@@ -379,7 +379,7 @@ def test_moves_without_effect_are_tried_less_and_less():
     assert not model.machine.observed().rebalancing
 
 
-def test_a_giver_that_never_moves_anything_ends_the_run():
+def test_a_donor_that_never_moves_anything_ends_the_run():
     model = Model()
     model.add(10)
     model.points[0].is_busy = True

@@ -95,7 +95,7 @@ def test_answers_of_other_phases_and_epochs_count_for_nothing() -> None:
     assert (machine.entries, machine.bytes) == (0, 0)
 
 
-def test_who_says_it_twice_answers_for_nobody_else_and_counts_once() -> None:
+def test_a_repeated_answer_counts_once_and_only_for_its_sender() -> None:
     machine = transition()
     machine.start()
     machine.copy()

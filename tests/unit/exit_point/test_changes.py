@@ -62,7 +62,7 @@ def test_where_matchers_change_a_stream_waits_for_its_own_former_one() -> None:
     assert bench.delivered == [("b", 1), ("a", 1), ("a", 2)]
 
 
-def test_a_stream_has_ended_when_every_matcher_of_the_former_view_says_so() -> None:
+def test_a_stream_has_ended_when_every_matcher_of_the_former_view_reports_it() -> None:
     bench = Bench(MATCHERS)
     bench.join(2, 0, 1, run("a", 1))
     bench.end(1)
@@ -221,7 +221,7 @@ def test_what_has_changed_since_the_copy_follows_and_the_last_word_waits_for_the
     bench.tell(COORDINATOR_PEER, Retire(2))
 
 
-def test_a_follower_opens_when_all_former_ones_have_said_the_last_word() -> None:
+def test_a_follower_opens_when_all_former_exit_points_have_sent_their_last_message() -> None:
     views = view(1, exit_points=(0, 1, 3)), view(2, exit_points=(1, 2))
     bench = Bench(views, slot=2)
     bench.join(2, 0, 1, run("a", 6))
@@ -233,7 +233,7 @@ def test_a_follower_opens_when_all_former_ones_have_said_the_last_word() -> None
     assert bench.delivered == [("a", 6)]
 
 
-def test_a_follower_knows_what_no_record_of_the_output_has_told_of() -> None:
+def test_a_follower_learns_of_sequences_that_no_output_record_covers() -> None:
     config = Config(output=OutputSettings(path="output"))
     goes = moving(1, 2)
     former, follower = Bench(EXIT_POINTS, slot=1, config=config), Bench(EXIT_POINTS, slot=2, config=config)
@@ -266,7 +266,7 @@ def test_one_that_stays_waits_for_its_own_streams_as_well() -> None:
     assert bench.delivered == [("a", 6)], "nothing of its own needs the connection points"
 
 
-def test_doubles_are_known_after_a_handover() -> None:
+def test_duplicates_are_detected_after_a_handover() -> None:
     bench = Bench(EXIT_POINTS, slot=2)
     found: Found = {place: {CLIENT: [0]} for place in range(3)}
     bench.join(2, 0, 1, run("a", 4, 3), found=found)
@@ -293,7 +293,7 @@ def test_acknowledgements_keep_their_order_across_a_handover() -> None:
     assert follower.machine.gauges()["unacknowledged_runs"] == 0
 
 
-def test_a_double_behind_a_handover_waits_for_the_first_copy() -> None:
+def test_a_duplicate_behind_a_handover_waits_for_the_first_copy() -> None:
     follower = Bench(EXIT_POINTS, slot=2)
     client, again = client_key(0, 77), client_key(0, 78)
     follower.states(0, PublisherState("a", 1, 7, 1), last=True)
@@ -316,7 +316,7 @@ def test_what_settles_before_the_last_word_is_acknowledged_with_it() -> None:
     assert follower.acknowledged() == [(client, 6)]
 
 
-def test_the_former_exit_point_tells_its_follower_and_ends_when_it_owes_nothing() -> None:
+def test_the_former_exit_point_notifies_its_follower_and_ends_when_it_owes_nothing() -> None:
     bench = Bench(EXIT_POINTS)
     goes = moving(0, 2)
     bench.join(1, 0, 1, run(goes, 1))

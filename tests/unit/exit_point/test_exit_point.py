@@ -80,7 +80,7 @@ def test_a_matcher_that_repeats_itself_changes_nothing() -> None:
     assert bench.machine.gauges()["incomplete_shares"] == 0
 
 
-def test_shares_are_released_in_sequence_whoever_answers_first() -> None:
+def test_shares_are_released_in_sequence_whichever_matcher_answers_first() -> None:
     bench = Bench()
     both, client = (0, 1), client_key(0, 1)
     bench.join(result([run(first=1, count=2)], {1: {client: [0]}}, sequence=1, expect=both), 0)
@@ -190,7 +190,7 @@ def test_publishers_do_not_wait_for_each_other() -> None:
     assert bench.acknowledged() == [(OTHER_SESSION, 1, [])]
 
 
-def test_rejections_are_told_under_the_publishers_numbers() -> None:
+def test_rejections_are_reported_under_the_publishers_numbers() -> None:
     bench = Bench()
     rejected = [(1, "bad"), (3, "worse")]
     bench.join(result([run("a", 10, 2), run("b", 20, 3, client=OTHER_SESSION)], rejected=rejected))
@@ -199,7 +199,7 @@ def test_rejections_are_told_under_the_publishers_numbers() -> None:
     assert (gauges["released"], gauges["rejected"], gauges["unmatched"], gauges["matched"]) == (5, 2, 3, 0)
 
 
-def test_a_rejection_is_told_again_with_a_second_copy_and_counted_once() -> None:
+def test_a_rejection_is_reported_again_with_a_second_copy_and_counted_once() -> None:
     bench = Bench()
     bench.join(result([run()], rejected=[(0, "bad")]))
     bench.join(result([run(client=OTHER_SESSION)], access_point=1, rejected=[(0, "bad")]))
@@ -287,7 +287,7 @@ def test_any_interleaving_of_two_ways_delivers_each_once_and_in_order(seed: int)
     assert all(not publisher.pending for publisher in bench.machine._publishers.values())
 
 
-def test_idle_publishers_are_forgotten_and_busy_ones_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_publishers_are_evicted_and_busy_ones_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PUBLISHERS_MAX", 10)
     bench = Bench()
     bench.join(result([run("busy")], {0: {client_key(0, 1): [0]}}, sequence=1))

@@ -50,7 +50,7 @@ def test_a_row_for_nobody_matched_nothing() -> None:
     assert unmatched(marks) == {"a": [(1, 1), (3, 3)]}
 
 
-def test_what_is_skipped_was_decided_before_and_what_lies_before_it_is_said() -> None:
+def test_skipped_sequences_count_as_unmatched_only_if_the_run_states_what_precedes_them() -> None:
     marks = WrittenMarks()
     marks.add(matched([run("a", 1, 2)], {0: 1}))
     marks.add(matched([run("a", 4, 4, skipped=2, since=3)], {3: 1}))
@@ -60,7 +60,7 @@ def test_what_is_skipped_was_decided_before_and_what_lies_before_it_is_said() ->
     assert unmatched(marks) == {"a": [(6, 6)]}, "of 4 and 5 nothing is known"
 
 
-def test_what_does_not_come_again_is_forgotten() -> None:
+def test_what_is_not_resent_is_discarded() -> None:
     marks = WrittenMarks()
     marks.add(matched([run("a", 1, 9)], {8: 1}))
     marks.add(matched([run("a", 10, 2, settled=6)], {1: 1}))

@@ -120,7 +120,7 @@ def test_where_all_is_written_stored_waits_for_what_matches_nothing() -> None:
     assert bench.acknowledged() == [(PUBLISHER, 2, [])]
 
 
-def test_where_all_is_written_no_room_is_told_for_what_matches_nothing() -> None:
+def test_a_full_disk_rejects_unmatched_publications_too_if_all_are_stored() -> None:
     bench = Bench(ALL)
     bench.join(result([stored(count=2)], {0: {}, 1: {}}))
     (append,) = bench.take(AppendOutput)
@@ -167,7 +167,7 @@ def test_what_matched_nothing_and_has_none_behind_it_in_the_output_may_match_aft
     assert [written(append)[0][1] for append in bench.take(AppendOutput)] == [5]
 
 
-def test_a_record_says_what_was_released_before_it_without_one() -> None:
+def test_a_record_states_what_was_released_before_it_without_one() -> None:
     bench = Bench()
     settled = [msgspec.structs.replace(run(first=first), settled=1) for first in (3, 4, 5, 6, 7)]
     bench.join(result([settled[0]]))
@@ -179,7 +179,7 @@ def test_a_record_says_what_was_released_before_it_without_one() -> None:
     assert (second.since, second.skipped) == (5, 2)
 
 
-def test_what_found_no_room_is_not_said_to_have_matched_nothing() -> None:
+def test_a_publication_that_found_no_space_is_not_marked_as_unmatched() -> None:
     bench = Bench()
     bench.join(result([run(first=1)]))
     bench.join(result([run(first=2)], {0: {ANN: [1]}}, sequence=2))
@@ -232,7 +232,7 @@ def test_a_run_that_does_not_ask_is_not_held_up_but_by_those_before_it() -> None
     assert bench.acknowledged() == [(PUBLISHER, 1, [])]
 
 
-def test_no_room_is_told_to_those_who_asked() -> None:
+def test_a_full_disk_is_reported_to_publishers_that_asked_for_storage() -> None:
     bench = Bench()
     bench.join(result([stored(count=3), run("q")], {1: {ANN: [1]}, 3: {ANN: [1]}}))
     (append,) = bench.take(AppendOutput)
@@ -285,7 +285,7 @@ def test_after_a_recovery_what_is_written_is_released_and_not_written_again() ->
     assert [sequence for append in bench.take(AppendOutput) for _, sequence, _, _ in written(append)] == [6]
 
 
-def test_a_leaver_seals_before_it_says_that_it_has_left() -> None:
+def test_a_leaver_seals_before_it_reports_that_it_has_left() -> None:
     bench = Bench()
     after = view(2, connection_points=range(2), matchers=range(2), exit_points=(1,))
     bench.told(COORDINATOR_PEER, Recover(2, list(after.members), after.owners, []))

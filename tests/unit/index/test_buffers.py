@@ -17,7 +17,7 @@ def test_memory_is_one_place_seen_in_three_ways() -> None:
     assert memory.at == address(np.asarray(memory.words))
 
 
-def test_a_room_gives_the_same_memory_while_it_suits() -> None:
+def test_a_buffer_reuses_its_memory_while_it_fits() -> None:
     buffer = ReusableBuffer()
     first = buffer.take(10)
     assert buffer.take(KEPT) is first
@@ -28,7 +28,7 @@ def test_a_room_gives_the_same_memory_while_it_suits() -> None:
     assert buffer.take(10).size == KEPT, "so much is not kept for so little"
 
 
-def test_hits_in_a_room_are_those_of_their_own_memory() -> None:
+def test_hits_in_a_reused_buffer_equal_those_in_fresh_memory() -> None:
     index = Index()
     for subscription in range(300):
         index.add(subscription, parse(f"a >= {subscription % 3}").normal_form, subscription % 2)

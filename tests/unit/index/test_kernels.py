@@ -46,7 +46,7 @@ def test_code_is_made_once_and_then_read(monkeypatch: pytest.MonkeyPatch, tmp_pa
 
 
 @pytest.mark.parametrize("size", [0, 20, 32, 40, -1])
-def test_what_is_cut_off_is_made_anew(size: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_truncated_file_is_rebuilt(size: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     emitter = Emitter(monkeypatch, [tmp_path])
     emitter.code()
     (kept,) = tmp_path.iterdir()
@@ -55,7 +55,7 @@ def test_what_is_cut_off_is_made_anew(size: int, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("place", [0, 31, 32, 700])
-def test_what_is_damaged_is_made_anew(place: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_damaged_file_is_rebuilt(place: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     emitter = Emitter(monkeypatch, [tmp_path])
     emitter.code()
     (kept,) = tmp_path.iterdir()
@@ -170,7 +170,7 @@ def test_the_digest_follows_the_code_and_not_its_comments() -> None:
     assert {"entry_points", "walk", "layout", "machine", "outcomes"} <= set(generate.sources())
 
 
-def test_the_file_tells_nothing_of_the_machine_that_made_it() -> None:
+def test_the_file_reveals_nothing_about_the_machine_that_made_it() -> None:
     content = kernels.BITCODE.read_bytes()
     assert not [word for word in (b".py", b"/cluster", b"/home", b"pickle") if word in content]
 

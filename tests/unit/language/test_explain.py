@@ -72,7 +72,7 @@ def test_what_a_predicate_found(case: tuple[str, dict[str, Any], str, str, float
         ('s == "Kai"', "Kai", None),
     ],
 )
-def test_texts_that_look_alike_are_told_apart(text: str, value: str, told: str | None) -> None:
+def test_texts_that_look_alike_are_distinguished(text: str, value: str, told: str | None) -> None:
     detail = parse(text).explain({"s": value}).detail
     assert "only looks the same" not in detail if told is None else told in detail
 

@@ -56,7 +56,9 @@ def seen_of(readings: list[dict[str, Any]]) -> Seen:
         ("no2 > 40", [], True, ""),
     ],
 )
-def test_what_is_said(filter: str, readings: list[dict[str, Any]], possible: bool, told: str) -> None:
+def test_the_explanation_of_whether_a_filter_can_match(
+    filter: str, readings: list[dict[str, Any]], possible: bool, told: str
+) -> None:
     fit = fit_of(parse(filter), seen_of(readings))
     assert (fit.possible, str(fit)) == (possible, told)
 
@@ -99,7 +101,7 @@ def test_many_names_are_not_counted_and_nothing_is_called_absent() -> None:
     assert not fit_of(parse('name1 == "x"'), seen).possible
 
 
-def test_joined_they_say_the_same_as_together() -> None:
+def test_joining_gives_the_same_result_as_recording_together() -> None:
     seen = seen_of(CITY)
     seen.join(seen_of(TEXT))
     assert seen == seen_of(CITY + TEXT)

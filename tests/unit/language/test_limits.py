@@ -116,7 +116,7 @@ def test_conjunctions() -> None:
     assert refusal(f"({either}) is not true").limit == 1024
 
 
-def test_doubles_and_contradictions_do_not_count_as_conjunctions() -> None:
+def test_duplicates_and_contradictions_do_not_count_as_conjunctions() -> None:
     same = " and ".join("(a == 1 or a == 2)" for _ in range(32))
     assert len(parse(same).normal_form) == 2
     either = " or ".join("t > 5" for _ in range(32))

@@ -216,7 +216,7 @@ def test_filters_can_be_copied_and_pickled() -> None:
         assert again.normal_form == parsed.normal_form
 
 
-def test_what_a_filter_tells_about_itself() -> None:
+def test_the_properties_of_a_filter() -> None:
     parsed = parse("a > 1 and (b == 'x' or not c.d in (1, 2)) and within(lat, lon, 1, 2, 3, 4)")
     assert parsed.attributes == {"a", "b", "c.d", "lat", "lon"}
     assert (parsed.cost.predicates, parsed.cost.depth) == (4, 1)

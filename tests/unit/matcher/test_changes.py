@@ -329,7 +329,7 @@ def test_a_leaver_ends_its_streams_and_goes_when_all_it_sent_is_taken() -> None:
     assert bench.rest() == []
 
 
-def test_counters_tell_what_was_copied() -> None:
+def test_counters_report_what_was_copied() -> None:
     bench = target()
     bench.rest()
     bench.switch()

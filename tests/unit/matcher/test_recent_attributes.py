@@ -42,7 +42,7 @@ def test_after_the_first_publications_only_a_few_are_sampled_per_tick() -> None:
     assert lately.is_due
 
 
-def test_what_was_long_ago_is_forgotten() -> None:
+def test_old_entries_expire() -> None:
     lately = RecentAttributes()
     sample(lately, [msgpack.packb({"old": 1})])
     for _ in range(2 * HALF):
@@ -52,7 +52,7 @@ def test_what_was_long_ago_is_forgotten() -> None:
 
 
 @pytest.mark.full
-def test_a_client_is_told_whether_its_filter_can_match() -> None:
+def test_a_client_learns_whether_its_filter_can_match() -> None:
     async def main() -> None:
         async with (
             LocalCluster(matchers=2, connection_points=2) as cluster,

@@ -113,7 +113,7 @@ def test_the_first_mark_begins_the_copy_of_what_moves() -> None:
     assert source.step() == ([], False), "no end before the last mark"
 
 
-def test_the_end_tells_per_group_what_was_sent() -> None:
+def test_the_end_reports_per_group_what_was_sent() -> None:
     source = Side(0)
     source.put(*MOVES[:50])
     source.mark(4, 5)
@@ -229,7 +229,7 @@ def test_a_step_is_shorter_by_what_else_was_done_in_it() -> None:
     assert source.transfer.step(module.STEP_US) == ([], True)
 
 
-def test_a_source_is_told_of_what_is_taken_many_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copied_entries_are_acknowledged_to_the_source_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "ACK_ENTRIES", 10)
     target = Side(1)
     for count, told in ((9, []), (3, [12]), (9, []), (1, [10])):

@@ -234,7 +234,7 @@ def test_the_matchers_rate_adds_up_copies_and_not_partitions() -> None:
     assert of_cluster(pairs, ((0, 2), (1, 3)))["layers"][MATCHER]["publications_per_s"] == 100
 
 
-def test_of_no_reports_there_is_nothing_to_say() -> None:
+def test_no_reports_give_an_empty_result() -> None:
     assert of_slices({}) == {}
     nothing = of_cluster({})
     assert set(nothing["books"].values()) == {0}

@@ -47,7 +47,7 @@ def test_the_committed_files_are_current() -> None:
     assert len(FILES) + 1 == len(BOARDS) == 9
 
 
-def test_what_is_not_current_is_named_and_written_anew(
+def test_outdated_files_are_named_and_rewritten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(build, "FOLDER", tmp_path)
@@ -129,7 +129,7 @@ def test_the_model_check_sees_mistakes() -> None:
 
 
 @every_board
-def test_panels_are_told_apart_and_do_not_overlap(path: Path) -> None:
+def test_panels_are_distinct_and_do_not_overlap(path: Path) -> None:
     board = load(path)
     ids = [panel["id"] for panel in board["panels"]]
     assert len(set(ids)) == len(ids)
@@ -149,7 +149,7 @@ def test_panels_are_told_apart_and_do_not_overlap(path: Path) -> None:
 
 
 @every_board
-def test_each_panel_says_what_it_shows_and_where_its_data_is(path: Path) -> None:
+def test_each_panel_describes_what_it_shows_and_where_its_data_is(path: Path) -> None:
     source = {"type": "prometheus", "uid": "${source}"}
     board = load(path)
     assert {"source"} <= {variable["name"] for variable in board["templating"]["list"]}

@@ -92,7 +92,7 @@ def test_the_autoscaler_reads_the_same_buckets() -> None:
 
 
 @pytest.mark.parametrize("layer", [CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT])
-def test_every_machine_counts_what_the_list_says_of_its_layer(layer: str) -> None:
+def test_every_state_machine_counts_the_metrics_listed_for_its_layer(layer: str) -> None:
     measures = Measures(layer, 1000)
     measures.saw([(to, 0, 1, 10) for to in (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT, COORDINATOR)], 1, 1)
     writes = Config(output=OutputSettings(path="output"))
@@ -109,7 +109,7 @@ def test_every_machine_counts_what_the_list_says_of_its_layer(layer: str) -> Non
         assert len(series.labels) == len(series.metric.labels)
 
 
-def test_what_the_autoscaler_says_is_in_the_list_or_an_error() -> None:
+def test_an_autoscaler_metric_is_listed_or_is_an_error() -> None:
     (one,) = autoscaler_series({"kittiwake_desired_replicas": {("matcher", "utilization"): 3}})
     assert (one.labels, one.value) == (("matcher", "utilization"), 3)
     with pytest.raises(AssertionError, match="kittiwake_nonsense"):
@@ -180,7 +180,7 @@ def test_one_run_is_one_age_for_all_its_notifications_and_clocks_that_differ_mak
     assert counted(measures.histograms()["notification_delay"], bounds) == {2000: 3, 500: 1}
 
 
-def test_every_layer_says_how_old_publications_are_when_it_takes_them_up() -> None:
+def test_every_layer_reports_the_age_of_the_publications_that_it_processes() -> None:
     batch = Batch(1, [0], 1, [run(0, 3)], [0], [1], pack(UINT32, [1, 1, 1]), b"abc")
     publications = Publications([run(0, 3)], batch.lengths, batch.payload)
     result = Result(1, [0], 0, 1, [run(0, 3)], [], *[b""] * 7)
@@ -200,7 +200,7 @@ def test_of_many_runs_another_one_stands_for_the_message_each_time() -> None:
     assert counted(measures.histograms()["publication_age"], bounds) == {1000: 3, 10_000: 3, 100_000: 3}
 
 
-def test_how_long_subscriptions_take_is_told_by_what_the_machine_has_answered() -> None:
+def test_subscribe_latency_is_measured_from_the_answers_of_the_state_machine() -> None:
     measures = Measures(CONNECTION_POINT, 1000)
     measures.answered = answered = [SECOND, SECOND - 50_000]
     measures.took(RoundEnded(), SECOND + 500, 0)

@@ -82,7 +82,7 @@ def test_what_is_retained() -> None:
     in_cluster(body)
 
 
-def test_a_will_is_published_if_the_client_says_nothing() -> None:
+def test_a_will_is_published_if_the_client_is_silent() -> None:
     async def body(_: LocalCluster, one: int, other: int) -> None:
         watcher = await Device().connect(other, "watcher")
         await watcher.subscribe("state/#")

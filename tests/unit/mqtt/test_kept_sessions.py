@@ -69,7 +69,7 @@ def test_what_came_meanwhile(version: int, elsewhere: bool) -> None:
 
 @pytest.mark.parametrize("elsewhere", [False, True])
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_a_clean_start_forgets_it(elsewhere: bool, is_kept: bool) -> None:
+def test_a_clean_start_discards_the_session(elsewhere: bool, is_kept: bool) -> None:
     async def body(_: LocalCluster, one: int, other: int) -> None:
         first = await Device().connect(one, "phone", properties=HOUR)
         await first.subscribe("air/#")
@@ -90,7 +90,7 @@ def test_a_clean_start_forgets_it(elsewhere: bool, is_kept: bool) -> None:
     in_cluster(body)
 
 
-def test_a_session_ends_when_the_client_says_so() -> None:
+def test_a_session_ends_when_the_client_requests_it() -> None:
     async def body(cluster: LocalCluster, one: int, other: int) -> None:
         first = await Device().connect(one, "phone", properties=HOUR)
         first.send(DisconnectPacket(properties=Properties(session_expiry_interval=0)))
@@ -239,7 +239,7 @@ def test_subscribing_again_keeps_the_backlog_and_gives_what_is_retained() -> Non
     in_cluster(body)
 
 
-def test_a_permission_holds_for_wills_repetitions_and_the_brokers_figures() -> None:
+def test_a_permission_holds_for_wills_repetitions_and_the_brokers_metrics() -> None:
     role = {"publish": 'topic == "mine"', "receive": 'topic in ("mine", "other", "$SYS/broker/bytes/sent")'}
     users = {"roles": {"r": role}, "users": {"anna": {"role": "r", "secrets": [str(stored_secret("geheim-4711"))]}}}
 

@@ -173,7 +173,7 @@ def test_a_device_takes_less_than_16_kb_in_all_machines():
     assert (held(201) - held(1)) / 200 < 16_000
 
 
-def test_a_sweep_visits_what_stays_once_a_second_in_even_portions():
+def test_a_sweep_visits_what_stays_once_a_second_in_even_batches():
     table = {number: number for number in range(10_000)}
     sweep = Sweep(table)
     portions = [list(sweep.batch(50))]

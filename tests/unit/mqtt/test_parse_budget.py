@@ -51,7 +51,7 @@ def long_requests(count, ending=""):
     [("t/{}", (0,) * 499 + (0x97,) * 2501, 800), ("t/{}?x >", (0x8F,) * 3000, 3001), ("t", (0,) * 3000, 3001)],
     ids=["too many", "wrong", "repeated"],
 )
-def test_a_long_subscribe_is_read_in_portions(text, reasons, read_most, reads):
+def test_a_long_subscribe_is_read_in_batches(text, reasons, read_most, reads):
     fleet = Fleet(1, limits=ClientLimits(subscriptions=500))
     fleet.send({1: SubscribePacket(1, (TopicRequest("old", 0),))})
     fleet.settle()
@@ -80,7 +80,7 @@ def test_long_filters_are_read_two_at_a_time_and_within_the_budget(ending, reaso
     assert max(reads) <= 2
 
 
-def test_an_unsubscribe_reads_one_portion_of_the_texts_that_it_does_not_know(reads):
+def test_an_unsubscribe_reads_one_batch_of_the_texts_that_it_does_not_know(reads):
     fleet = Fleet(0)
     fleet.send({0: UnsubscribePacket(2, (*(one.topic_filter for one in long_requests(50)), "#"))})
     fleet.settle()
@@ -98,7 +98,7 @@ def test_many_long_where_properties_are_refused():
 
 
 @pytest.mark.parametrize("cut_off", [False, True])
-def test_a_kept_session_is_resumed_in_portions_and_gets_what_has_waited(cut_off, reads):
+def test_a_persistent_session_is_resumed_in_batches_and_gets_its_backlog(cut_off, reads):
     fleet = Fleet(1, **KEPT)
     fleet.send({1: SubscribePacket(1, long_requests(20))})
     fleet.wait(1000)

@@ -153,7 +153,7 @@ def test_a_login_that_breaks_the_protocol_is_refused(data: bytes, reason: Reason
 
 
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n", b"\x16\x03\x01", packet(0x30, "a"), packet(0xC0), b"\x11"])
-def test_nothing_is_said_to_who_sends_no_login(data: bytes) -> None:
+def test_nothing_is_sent_to_a_client_that_sends_no_login(data: bytes) -> None:
     (broken,) = PacketReader(1000).feed(data[:1])
     other = "the first packet is no CONNECT: wrong port? This one is for MQTT"
     text = "the client uses TLS, and this port does not" if data[0] == 0x16 else other

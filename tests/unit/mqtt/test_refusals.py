@@ -47,7 +47,7 @@ def test_every_end_has_a_reason_that_the_packet_may_have(code: str) -> None:
         assert packet.reason >= Reason.UNSPECIFIED_ERROR
 
 
-def test_a_password_is_forgotten_when_the_client_is_in() -> None:
+def test_a_password_is_discarded_after_the_login() -> None:
     connection = connected(ConnectPacket(version=5, client_id="a", username="anna", password=b"geheim-4711"))
     (asked,), _ = connection.take()
     assert isinstance(asked, frames.Hello)
@@ -120,7 +120,7 @@ def test_unsubscribing_from_many_topics_takes_linear_work() -> None:
     assert lines_to_unsubscribe(1000) < 2.1 * lines_to_unsubscribe(500)
 
 
-def test_who_may_not_end_what_is_retained_is_told_so() -> None:
+def test_a_client_that_may_not_clear_a_retained_message_is_notified() -> None:
     def user(role: str) -> dict[str, object]:
         return {"role": role, "secrets": [str(stored_secret("made"))]}
 

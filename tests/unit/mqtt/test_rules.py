@@ -57,7 +57,7 @@ def test_readings_keep_their_payload_and_reports_get_a_topic():
     in_cluster(body)
 
 
-def test_a_kept_session_keeps_the_state_of_its_rule():
+def test_a_persistent_session_keeps_the_state_of_its_rule():
     async def body(_, one, other):
         asked = TopicRequest(ALARM + "air/#", 1)
         first = await Device(4).connect(one, "phone", clean_start=False, properties=HOUR)
@@ -77,7 +77,7 @@ def test_a_kept_session_keeps_the_state_of_its_rule():
 
 
 @pytest.mark.parametrize("topics", ["air/28", "air/#", "#"])
-def test_a_kept_session_shares_a_rule_with_a_clean_one(topics):
+def test_a_persistent_session_shares_a_rule_with_a_clean_one(topics):
     async def body(_, one, other):
         text = f"{topics}?* then when no2 > 40 per topic shared"
         clean, kept = await Device().connect(one, "clean"), await Device().connect(other, "kept", properties=HOUR)
@@ -90,7 +90,7 @@ def test_a_kept_session_shares_a_rule_with_a_clean_one(topics):
     in_cluster(body)
 
 
-def test_what_is_refused_says_why():
+def test_a_refusal_gives_its_reason():
     async def body(_, one, other):
         device = await Device().connect(one)
         for text, why in {
@@ -139,7 +139,7 @@ def test_a_reading_without_a_topic_passes_a_rule_only_on_its_own_topic():
     in_cluster(body)
 
 
-def test_clearing_a_retained_message_is_no_sign_of_life():
+def test_clearing_a_retained_message_does_not_count_as_activity():
     async def body(_, one, other):
         phone, sensor = await Device().connect(other, "phone"), await Device().connect(one, "sensor")
         await phone.subscribe("air/#?* then silent 10ms per topic")

@@ -38,7 +38,7 @@ def test_a_will_comes_after_its_delay_or_with_the_end_of_the_session(world, dela
     assert Scripted(world, "late", 0, "lamp/#").messages() == WILL
 
 
-def test_no_will_if_the_client_is_back_in_time_or_says_goodbye(world):
+def test_no_will_if_the_client_is_back_in_time_or_disconnects_cleanly(world):
     watcher = Scripted(world, "watcher", 0, "lamp/#")
     lamp(world, 3).drop()
     back = lamp(world, 0, slot=0)
@@ -112,7 +112,7 @@ def test_the_longest_keep_alive(world):
     assert [client.came[-1].reason for client in clients] == [0x8D] * 3
 
 
-def test_the_figures_are_those_of_the_whole_cluster(world):
+def test_the_metrics_cover_the_whole_cluster(world):
     everything = Scripted(world, "everything", 1, "#")
     everything.say(PublishPacket("air/1", b"1", retain=True))
     lamp(world, 600).drop()
@@ -139,7 +139,7 @@ def test_the_figures_are_those_of_the_whole_cluster(world):
 
 
 @pytest.mark.full
-def test_each_of_very_many_subscriptions_to_the_figures_has_its_turn():
+def test_each_of_very_many_subscriptions_to_the_metrics_has_its_turn():
     world = MqttWorld(0, [], MqttSettings(sys_interval_s=1))
     world.wait(1)
     topics = [f"where/value != 'x{number}'/$SYS/broker/uptime" for number in range(300)]

@@ -120,7 +120,7 @@ def test_a_file_that_cannot_be_written_whole_leaves_the_former_one(operation: st
 # Readers ----------------------------------------------------------------------------------------------------------
 
 
-def test_who_looks_while_a_manifest_is_begun_anew_looks_again() -> None:
+def test_a_reader_retries_while_a_manifest_is_being_replaced() -> None:
     disk, written = sealed(1, seals=2)
     vanish(disk, "/manifest-", 4)
     assert read_newest(disk, 1).next == len(written)
@@ -128,7 +128,7 @@ def test_who_looks_while_a_manifest_is_begun_anew_looks_again() -> None:
     assert log_on(disk).slots()[1].next == len(written)
 
 
-def test_manifests_that_are_never_there_are_told() -> None:
+def test_manifests_that_stay_missing_are_reported() -> None:
     disk, _ = sealed(1, seals=2)
     log = log_on(disk)
     before = log.slots()
@@ -171,7 +171,7 @@ def test_a_last_line_of_which_a_power_cut_has_left_zeros_is_none_and_any_other_i
         log_on(disk)
 
 
-def test_a_log_that_ends_before_what_was_committed_is_told_and_not_believed() -> None:
+def test_a_log_that_ends_before_what_was_committed_is_reported_and_not_trusted() -> None:
     disk, written = sealed(1, seals=2)
     older, fewer = sealed(1, seals=1)
     log = log_on(disk)
@@ -191,7 +191,7 @@ def merged(disk: Disk) -> None:
     writer.close()
 
 
-def test_rows_that_move_while_they_are_looked_for_are_found_or_told() -> None:
+def test_rows_that_move_while_they_are_looked_for_are_found_or_reported() -> None:
     disk, _ = sealed(2, seals=3)
     log = log_on(disk)
     segment = log.segments()[0]
@@ -207,7 +207,7 @@ def test_rows_that_move_while_they_are_looked_for_are_found_or_told() -> None:
     assert caught.value.file == segment.path
 
 
-def test_rows_of_a_log_that_another_has_taken_the_place_of_are_told() -> None:
+def test_reading_rows_of_a_replaced_log_is_an_error() -> None:
     disk, _ = sealed(2, seals=2)
     log = log_on(disk)
     segment = log.segments()[0]
@@ -264,7 +264,7 @@ def test_a_write_ahead_file_that_is_sealed_meanwhile_is_left_out() -> None:
     assert read_wal(disk, 1, 0) == []
 
 
-def test_a_write_ahead_file_under_a_wrong_name_is_told_with_it() -> None:
+def test_a_misnamed_write_ahead_file_is_reported_with_its_name() -> None:
     disk, _ = unsealed()
     path = path_of(disk, "wal")
     wrong = path.replace("slot-00001", "slot-00002")
@@ -277,7 +277,7 @@ def test_a_write_ahead_file_under_a_wrong_name_is_told_with_it() -> None:
         read_wal(twin, 1, 0)
 
 
-def test_files_of_names_that_are_begun_anew_are_looked_for_again() -> None:
+def test_name_files_that_are_being_replaced_are_looked_for_again() -> None:
     disk, _ = unsealed()
     vanish(disk, "/names-", 4)
     (first, named) = read_records(disk, 1, "names")
@@ -330,7 +330,7 @@ def whole(disk: Disk, kind: str) -> list[Record]:
     return [place.record for place in found.whole]
 
 
-def test_a_name_that_finds_no_room_is_known_for_as_long_as_its_writer_lives() -> None:
+def test_a_name_that_finds_no_space_is_known_while_its_writer_runs() -> None:
     disk, writer, append = begun()
     writer._names_file = Failing(writer._names_file, errno.ENOSPC)  # type: ignore[assignment]
     writer.name_clients([(CLIENT, "lab")], [])
@@ -364,7 +364,7 @@ def test_a_write_ahead_file_that_cannot_be_begun_leaves_the_present_one() -> Non
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EIO])
-def test_marks_that_find_no_room_are_written_when_there_is_some(error: int) -> None:
+def test_marks_that_find_no_space_are_written_when_there_is_some(error: int) -> None:
     disk, writer, append = begun()
     writer.name_clients([(CLIENT, "lab")], [])
     rows = append()

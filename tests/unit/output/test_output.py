@@ -132,7 +132,7 @@ def test_the_path_of_a_file_uri_is_decoded(tmp_path: Path) -> None:
         assert json.loads(kittiwake("tail", uri).output)["offset"] == 0
 
 
-def test_a_folder_without_a_log_is_told(tmp_path: Path) -> None:
+def test_a_folder_without_a_log_is_reported(tmp_path: Path) -> None:
     with pytest.raises(OutputError, match="no matched output"):
         open_log(tmp_path)
 
@@ -164,7 +164,7 @@ def test_an_empty_column_is_one() -> None:
 # Names ------------------------------------------------------------------------------------------------------------
 
 
-def test_exit_points_are_told_names_once_and_all_of_them_when_they_are_new() -> None:
+def test_exit_points_are_sent_names_once_and_all_of_them_when_they_are_new() -> None:
     naming = ClientNames(True)
     out: list[Any] = []
     first, second = Peer(EXIT_POINT, 0), Peer(EXIT_POINT, 1)

@@ -199,7 +199,7 @@ def test_long_rows_make_short_row_groups_of_which_only_those_that_are_asked_for_
 
 
 @pytest.mark.parametrize("dies_after", [1000, 0, 1, 5])
-def test_a_large_write_ahead_file_is_sealed_in_portions(dies_after: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_write_ahead_file_is_sealed_in_chunks(dies_after: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, disk, sequences, written = random.Random(3), Disk(), dict[str, int](), 0
     writer = SlotWriter(disk, disk, 1, Claim("run", 1))
     for _ in range(10):
@@ -272,7 +272,7 @@ def damage(place: Path, segment: Segment) -> None:
     path.write_bytes(data)
 
 
-def test_a_segment_that_cannot_be_read_is_left_alone_and_told(tmp_path: Path) -> None:
+def test_a_segment_that_cannot_be_read_is_left_alone_and_reported(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     segments = written(disk, 7, 10).segments()
     damage(tmp_path, segments[3])
@@ -308,7 +308,7 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
 
 
 @pytest.mark.full
-def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its_successor(
+def test_an_exit_point_tolerates_a_segment_that_it_cannot_merge_and_so_does_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("actors.storage.output_writer.REST_S", 0.001)

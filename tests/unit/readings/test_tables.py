@@ -291,7 +291,7 @@ def test_bytes_that_may_be_anything_stay_utf8(data: bytes) -> None:
 
 
 @pytest.mark.full
-def test_a_column_that_changes_further_on_is_told_with_its_line(tmp_path: Path) -> None:
+def test_a_column_that_changes_further_on_is_reported_with_its_line(tmp_path: Path) -> None:
     rows = SAMPLE_BYTES // 30
     lines = [f"{row % 900 + 100},{'x' * 26}\n" for row in range(rows)]
     readings = read(tmp_path, "site,note\n" + "".join(lines) + "A7,x\nB8,y\n78,z\n")
@@ -338,7 +338,7 @@ def test_rows_over_several_lines_keep_their_numbers(tmp_path: Path) -> None:
     assert [trouble.line for trouble in readings.report.troubles] == [4]
 
 
-def test_tabs_go_without_saying_in_a_file_of_tabs(tmp_path: Path) -> None:
+def test_a_tab_separated_file_needs_no_note_about_its_tabs(tmp_path: Path) -> None:
     path = tmp_path / "t.tsv"
     path.write_text("a\tb\n1\t2,5\n")
     readings = CsvFile(path)

@@ -42,7 +42,7 @@ def test_times_as_people_write_them(value: object, seconds: float | None) -> Non
     assert seconds_at(value) == seconds  # type: ignore[arg-type]
 
 
-def test_the_file_tells_the_day_from_the_month() -> None:
+def test_the_order_of_day_and_month_is_inferred_from_the_file() -> None:
     for dates, first in (
         (["02/03/2026 10:00", "13/03/2026 10:00"], "2026-03-02T10:00"),
         (["02/03/2026 10:00", "02/13/2026 10:00"], "2026-02-03T10:00"),

@@ -30,7 +30,7 @@ def take(running_rule, second, kind=None, **attributes):
 @pytest.mark.parametrize(
     "rule", ["silent 30s", "silent 30s at t", "when x > 8 silent 30s", "when x > 8 silent 30s at t"]
 )
-def test_only_a_reading_is_a_sign_of_life(rule, kind):
+def test_only_a_reading_counts_as_activity(rule, kind):
     running_rule = fold_of(f"exists k then {rule} per k")
     assert (
         take(running_rule, 1, x=1) + take(running_rule, 2, kind, k="new", x=1) + take(running_rule, 20, kind, x=1) == []

@@ -183,7 +183,7 @@ def test_too_many_parts_in_one_key_do_not_end_the_rule(rule) -> None:
     assert all("folding.parts" in one.values["reason"] for one in notices)
 
 
-def test_a_last_value_is_forgotten_only_when_space_is_short_and_with_a_notice() -> None:
+def test_a_last_value_is_evicted_only_when_space_is_short_and_with_a_notice() -> None:
     readings = [(time, {"k": time, "limit": 8}) for time in range(3)] + [(9 * DAY, {"k": 2, "temp": 30})]
     results = play("when temp > last(limit) per k", readings, limits=RuleLimits(keys=4))
     assert [(one.what, key) for one, key in zip(results, keys(results), strict=True)][:2] == [

@@ -115,7 +115,7 @@ def test_text_and_back(text: str, canonical: str) -> None:
         ("silent 1m per grid(lat, lon, 0)", 14, "not 'grid'()"),
     ],
 )
-def test_what_is_wrong_is_told_with_its_place(text: str, position: int, reason: str) -> None:
+def test_an_error_is_reported_with_its_position(text: str, position: int, reason: str) -> None:
     with pytest.raises(FilterError) as caught:
         parse_rule(text)
     assert reason in caught.value.reason

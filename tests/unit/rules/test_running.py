@@ -61,14 +61,14 @@ def test_a_time_that_can_be_none_is_not_taken(time: float) -> None:
     assert not running_rule.clocks
 
 
-def test_keys_beyond_the_limit_are_told_once_and_known_ones_stay_exact() -> None:
+def test_keys_beyond_the_limit_are_reported_once_and_known_ones_stay_exact() -> None:
     readings = [(time, {"a": time % 4, "x": 9 if time < 8 else 0}) for time in range(16)]
     told = play("when x > 5 per a", readings, limits=RuleLimits(keys=2))
     assert changes(told) == ["entered 0", "entered 1", "full 2", "left 8", "left 9"]
     assert keys(told)[2] == (2,)
 
 
-def test_a_condition_that_does_not_hold_takes_no_room() -> None:
+def test_a_condition_that_does_not_hold_takes_no_space() -> None:
     running_rule = RunningRule(parse_rule("when x > 5 per a"), 0, RuleLimits(keys=1))
     for number in range(100):
         running_rule.take(arrival_of(number, 0, {"a": number, "x": 1}), {"a": number, "x": 1}, 0)
@@ -113,7 +113,7 @@ def test_a_condition_with_silent_is_charged_for_both_rows_and_once_for_the_readi
     assert 1000 < max(condition, silence) < both < condition + silence
 
 
-def test_folds_share_a_budget() -> None:
+def test_rules_share_a_budget() -> None:
     point = RuleBudget(max_keys=3, max_size=10**6)
     client = RuleBudget(max_keys=10, max_size=10**6, parent=point)
     running_rules = [RunningRule(parse_rule("silent 1h per a"), 0, budget=client) for _ in range(2)]
@@ -136,7 +136,7 @@ def test_a_silent_key_is_kept_while_there_is_space() -> None:
     assert [key_values(key) for key in running_rule.rows] == [("a",), ("b",), ("c",)]
 
 
-def test_current_tells_what_holds() -> None:
+def test_current_returns_the_conditions_that_hold() -> None:
     readings = [(time, {"k": key, "x": x}) for time, (key, x) in enumerate([("a", 9), ("b", 1), ("c", 7), ("a", 8)])]
     for rule, expected in (
         ("when x > 5 per k", ["entered #3", "entered #2"]),

@@ -118,13 +118,13 @@ def test_people_counter() -> None:
     assert [one.values for one in told] == [{"people": count} for count in (1, 2, 1, 2, 3)]
 
 
-def test_a_state_that_is_given_on_does_not_begin_anew() -> None:
+def test_a_transferred_state_is_not_reset() -> None:
     """`play` saves and restores the state between readings, as if a new connection point had taken over the rule."""
     told = play("when temp > 10 until temp <= 10 per all", steps("temp", [9, 11, 12, 9, 8, 13]))
     assert numbers(told) == ["entered #1", "left #3", "entered #5"]
 
 
-def test_redundant_sensors_tell_once() -> None:
+def test_redundant_sensors_cause_one_notification() -> None:
     dusk: list[Reading] = [(second, {"sensor": second, "lux": 5}) for second in range(10)]
     dawn: list[Reading] = [(100 + second, {"sensor": second, "lux": 500}) for second in range(10)]
     assert changes(play("when lux < 10 until lux > 100 per all", dusk + dawn)) == ["entered 0", "left 100"]
@@ -139,7 +139,7 @@ def test_without_last_two_sources_are_not_joined() -> None:
     assert play("when methane > 500 and temp > 20 per all", readings) == []
 
 
-def test_a_lasting_condition_is_told_once_and_a_quota_in_each_period() -> None:
+def test_a_lasting_condition_is_reported_once_and_a_quota_in_each_period() -> None:
     """Quota periods are fixed, whereas the thesis's interval filter restarts at each match (minutes 0, 33, 66, 99)."""
     readings = [(60 * minute, {"temp": 11}) for minute in range(0, 121, 3)]
     assert changes(play("when temp > 10 per all", readings)) == ["entered 0"]

@@ -116,7 +116,7 @@ def test_a_missing_list_of_limits(tmp_path: Path) -> None:
         load_limits(tmp_path / "no.yaml")
 
 
-def test_a_job_without_limits_that_it_can_judge_says_so() -> None:
+def test_a_job_reports_that_it_has_no_limits_to_evaluate() -> None:
     log: Any = None  # the job fails before it reads the log
     for job in (exceedances.batch, exceedances.follow):
         with pytest.raises(ConfigError, match=r"limits: none$"):
@@ -177,7 +177,7 @@ def test_the_command_line_is_checked_before_spark_starts(tmp_path: Path, argumen
 
 
 @pytest.mark.parametrize("job", ["series", "report"])
-def test_that_there_is_no_output_is_said_before_spark_starts(tmp_path: Path, job: str) -> None:
+def test_missing_output_is_reported_before_spark_starts(tmp_path: Path, job: str) -> None:
     gone = tmp_path / "gone"
     done = CliRunner().invoke(main, ["analyse", job, "--input", str(gone), "--to", str(tmp_path / "to")])
     assert done.exit_code == 1
@@ -325,7 +325,7 @@ def test_a_batch_that_comes_again_counts_once() -> None:
     assert interest.fold(again, first, 2).num_rows == len(summed(folded)) + first.num_rows  # earlier batches are merged
 
 
-def test_what_is_not_known_is_null_and_what_was_said_is_used() -> None:
+def test_unknown_values_are_null_and_given_options_are_used() -> None:
     rows = [*total(4, 4, 0, 2_000_000), ("spread", "1", 3, 3), ("spread", "3", 1, 3), ("minute", "0", 4, 6)]
     rows += [("subscription", "5", 4, 4), ("subscription", "6", 2, 2)]
     found = interest.summary(rows, JobOptions())
@@ -414,12 +414,12 @@ def test_a_stream_that_failed_is_named_and_all_are_stopped() -> None:
     assert [query.stopped for query in queries] == [True, True]
 
 
-def test_an_error_of_ours_that_came_through_spark_is_told_without_its_class() -> None:
+def test_an_error_of_ours_that_came_through_spark_is_reported_without_its_class() -> None:
     stack = "Traceback\n  File x\ncluster.output.errors.OutputError: out/output: no matched output\n\n\tat org.apache"
     assert running.first_line(ValueError(stack)) == "out/output: no matched output"
 
 
-def test_how_far_behind_a_stream_is_that_says_nothing_of_use_is_not_known(tmp_path: Path) -> None:
+def test_the_lag_of_a_stream_without_usable_progress_is_unknown(tmp_path: Path) -> None:
     write_rows(LocalDisk(tmp_path), 1, [make_row(number, {}) for number in range(5)])
     source = running.Input(path=str(tmp_path))
     for end in ("null", "[1]", "0x", '{"one": 2}', '{"1": null}'):
@@ -520,7 +520,7 @@ BLINDNESSES = {
 
 
 @pytest.mark.parametrize("kind", BLINDNESSES)
-def test_the_grades_of_stations_can_be_told_apart(kind: str) -> None:
+def test_the_grades_of_stations_can_be_distinguished(kind: str) -> None:
     style = page.STYLE.read_text(encoding="utf-8")
     seen = []
     for _, name, _ in charts.GRADES:

@@ -131,7 +131,7 @@ def planned(log: Path, **options: str) -> tuple[DataSourceReader, Any]:
     return reader, reader.partitions()
 
 
-def test_compaction_after_planning_neither_loses_nor_doubles(log: Path) -> None:
+def test_compaction_after_planning_neither_loses_nor_duplicates(log: Path) -> None:
     reader, partitions = planned(log)
     compact(log, 0)
     compact(log, 1)

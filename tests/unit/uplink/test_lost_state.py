@@ -112,7 +112,7 @@ def test_the_values_of_a_full_mqtt_message_give_way_to_the_stamps(name):
     assert (len(got), got["station"], got["edge.publisher"], got[name.format(250)]) == (256, "a", "sensor", 250)
 
 
-def test_a_valid_publication_without_a_key_crosses_once_if_the_process_dies_while_it_requests_the_values():
+def test_a_retained_message_without_a_key_crosses_once_if_the_process_dies_while_it_requests_the_values():
     site = Site()
     site.sensor.publish({"n": 0}, 3_600_000)
     site.run()
@@ -122,7 +122,7 @@ def test_a_valid_publication_without_a_key_crosses_once_if_the_process_dies_whil
     assert [one["n"] for one in site.reader.received] == [0]
 
 
-def test_valid_publications_without_a_key_reach_a_rebuilt_destination_once():
+def test_retained_messages_without_a_key_reach_a_rebuilt_destination_once():
     site = Site()
     site.sensor.publish({"n": 0}, 3_600_000)
     site.run()

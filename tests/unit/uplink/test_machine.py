@@ -210,7 +210,7 @@ def test_a_key_that_is_withdrawn_and_set_again_stays_retained_when_the_withdrawa
     assert [take_content(one).payload for one in site.retained()] == [b"2"]
 
 
-def test_the_sdk_s_keys_validity_and_withdrawals_are_forwarded():
+def test_sdk_keys_times_to_live_and_withdrawals_are_forwarded():
     site = Site("exists nothing")
     site.clients.append(bystander := Subscriber(site.home, "bystander", "true", durable=False))
     site.run(0.4)

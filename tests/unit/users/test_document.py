@@ -33,7 +33,7 @@ def written(folder: Path, text: str, mode: int = 0o600) -> Path:
     return path
 
 
-def test_the_file_says_who_may_do_what(tmp_path: Path) -> None:
+def test_the_file_defines_who_may_do_what(tmp_path: Path) -> None:
     document = read_users(written(tmp_path, GOOD))
     assert document.roles == {
         "sensor": Role(
@@ -145,7 +145,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
         ),
     ],
 )
-def test_a_mistake_is_told_with_its_line_and_key(tmp_path: Path, text: str, mistake: str) -> None:
+def test_a_mistake_is_reported_with_its_line_and_key(tmp_path: Path, text: str, mistake: str) -> None:
     path = written(tmp_path, text)
     with pytest.raises(ConfigError) as raised:
         read_users(path)
@@ -153,7 +153,7 @@ def test_a_mistake_is_told_with_its_line_and_key(tmp_path: Path, text: str, mist
     assert "hunter2" not in str(raised.value)
 
 
-def test_all_mistakes_are_told_at_once() -> None:
+def test_all_mistakes_are_reported_at_once() -> None:
     users = "".join(f"  u{number}: {{role: none}}\n" for number in range(30))
     with pytest.raises(ConfigError) as raised:
         users_from(f"roles: {{r: {{receive: '('}}}}\nusers:\n{users}".encode(), "u.yaml", Path())

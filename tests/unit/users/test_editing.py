@@ -153,7 +153,7 @@ def test_any_order_of_changes_gives_the_same_users_as_a_dictionary() -> None:
             assert text.count("#") == comments
 
 
-def test_an_entry_says_only_what_is_set() -> None:
+def test_an_entry_contains_only_what_is_set() -> None:
     assert entry_of(User(role="a", disabled=True)) == "{role: a, disabled: true}"
     assert entry_of(User(role="a", certificate="x.example")) == "{role: a, certificate: x.example}"
 

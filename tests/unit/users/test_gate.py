@@ -81,7 +81,7 @@ def test_a_password_is_checked_once_and_then_remembered() -> None:
     assert again.run() is None
 
 
-def test_a_user_that_changes_during_the_check_is_judged_anew() -> None:
+def test_a_user_that_changes_during_the_check_is_checked_again() -> None:
     for change, reason in (
         (None, "the user has changed meanwhile"),
         (User(role="district", secrets=(cheap_password("chosen"),), disabled=True), "the user has changed meanwhile"),

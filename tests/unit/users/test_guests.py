@@ -63,7 +63,7 @@ def test_a_token_must_name_one_role_and_a_name() -> None:
         assert "cannot be the name of a user" in wrong(made.login(request("", token(sub=name)), NOW))
 
 
-def test_a_machine_without_pyjwt_refuses_tokens_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_machine_without_pyjwt_refuses_tokens_and_explains_why(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "jwt", None)
     made = gate()
     assert "tokens need PyJWT" in wrong(made.login(request("", token()), NOW))
@@ -80,7 +80,7 @@ def test_clients_behind_one_address_do_not_lock_each_other_out_by_their_tokens()
     assert isinstance(made.login(request("", token()), NOW), LoggedIn)
 
 
-def test_a_token_whose_time_is_over_is_told_so() -> None:
+def test_an_expired_token_is_reported_as_expired() -> None:
     found = gate().login(request("", token()), NOW + 600_000)
     assert isinstance(found, LoginRefused)
     assert (found.code, found.reason) == ("expired", "the token has expired")
@@ -196,7 +196,7 @@ def test_the_answers_of_a_directory() -> None:
         ("uri: x", "uri: no such key (did you mean url?)"),
     ],
 )
-def test_a_mistake_in_the_file_is_told(tmp_path: Path, text: str, mistake: str) -> None:
+def test_a_mistake_in_the_file_is_reported(tmp_path: Path, text: str, mistake: str) -> None:
     (tmp_path / "empty.pem").write_text("")
     with pytest.raises(ConfigError) as raised:
         users_from(f"hook:\n  {text}\n".encode(), "users.yaml", tmp_path)

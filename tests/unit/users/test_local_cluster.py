@@ -22,7 +22,7 @@ USERS = {"roles": ROLES, "users": {"pza": {"role": "sensor"}, "maria": {"role": 
 
 
 @simulated
-async def test_who_says_no_name_is_not_let_in() -> None:
+async def test_a_client_without_a_user_name_is_refused() -> None:
     async with LocalCluster(users=USERS) as cluster:
         with pytest.raises(ConnectionLostError, match=NOBODY) as raised:
             async with cluster.connect("lab"):
@@ -31,7 +31,7 @@ async def test_who_says_no_name_is_not_let_in() -> None:
 
 
 @simulated
-async def test_a_user_says_its_name_and_no_password() -> None:
+async def test_a_user_logs_in_by_name_without_giving_a_password() -> None:
     async with LocalCluster(users=USERS) as cluster:
         async with cluster.connect(user="pza") as client:
             assert client.client_id.startswith("pza/")
@@ -86,7 +86,7 @@ async def test_a_user_that_is_disabled_is_gone_when_the_call_returns() -> None:
         await client.close()
 
 
-def test_a_mistake_is_told_before_the_cluster_starts(tmp_path: Path) -> None:
+def test_a_mistake_is_reported_before_the_cluster_starts(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"users:\d+: users.x.role: no role 'none'"):
         LocalCluster(users={**USERS, "users": {"x": {"role": "none"}}})
     path = tmp_path / "users.yaml"

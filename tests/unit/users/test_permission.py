@@ -143,7 +143,7 @@ def test_equal_permissions_allow_the_same() -> None:
 # Publishing -------------------------------------------------------------------------------------------------------
 
 
-def test_what_the_role_sets_stands_over_what_the_client_says() -> None:
+def test_the_values_set_by_the_role_override_those_of_the_client() -> None:
     own = permission(set={"station": "station {user}", "floor": 3, "indoors": None}, publish="all")
     written = own.published(pack({"station": "forged", "no2": 41.5}))
     assert unpack(written) == {"station": "station pza", "no2": 41.5, "floor": 3, "indoors": None}

@@ -79,7 +79,7 @@ async def test_a_refused_publication_keeps_its_place_and_goes_nowhere() -> None:
 
 
 @simulated
-async def test_who_may_publish_nothing_is_told_so() -> None:
+async def test_a_user_who_may_publish_nothing_is_notified() -> None:
     async with LocalCluster(users=users("none")) as local, sensor(local) as client:
         with pytest.raises(RejectedError, match=r"^permission: this user publishes nothing$"):
             await client.publish({"kind": "air"})

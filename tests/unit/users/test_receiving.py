@@ -101,7 +101,7 @@ async def test_a_change_holds_when_the_command_returns() -> None:
 
 
 @simulated
-async def test_valid_publications_are_given_as_the_permission_says() -> None:
+async def test_retained_messages_are_delivered_according_to_the_permission() -> None:
     async with LocalCluster(users=users(NARROW), connection_points=2) as local, operator(local) as publisher:
         for number in range(1, 5):
             await publisher.publish({"n": number, "district": 3 if number % 2 else 4}, valid_for=60)
@@ -196,7 +196,7 @@ async def test_sessions_from_before_there_were_users_wait_for_theirs() -> None:
 
 
 @simulated
-async def test_why_tells_filter_and_permission_apart() -> None:
+async def test_why_distinguishes_filter_from_permission() -> None:
     async with LocalCluster(users=users(NARROW)) as local, operator(local) as publisher, maria(local) as client:
         subscription = await client.subscribe("n > 0")
         await publish(publisher, 1, 2)
@@ -224,7 +224,7 @@ async def test_why_tells_filter_and_permission_apart() -> None:
 
 
 @simulated
-async def test_who_may_not_receive_everything_is_not_told_what_is_published() -> None:
+async def test_a_user_who_may_not_receive_everything_is_not_shown_what_is_published() -> None:
     async with LocalCluster(users=users(NARROW)) as local, operator(local) as publisher, maria(local) as client:
         await publish(publisher, 1, 2)
         own, other = await client.subscribe("salary > 0"), await publisher.subscribe("salary > 0")

@@ -15,7 +15,7 @@ from cluster.users.tokens import TokenError, TokenHolder
 from tests.support.users.tokens import CLAIMS, NOW_S, judge, keys, public, token, unsigned
 
 
-def test_a_token_says_who_and_which_role_and_until_when() -> None:
+def test_a_token_carries_user_role_and_expiry() -> None:
     assert judge().validate(token(), NOW_S * 1000) == TokenHolder("ana", ("district",), (NOW_S + 600) * 1000)
 
 
@@ -46,7 +46,7 @@ def test_each_kind_of_key_works_with_and_without_names(name: str, algorithm: str
         ({"sub": 7}, "Subject must be a string"),
     ],
 )
-def test_what_is_wrong_with_a_token_is_said(changed: dict[str, Any], reason: str) -> None:
+def test_an_invalid_token_is_refused_with_the_reason(changed: dict[str, Any], reason: str) -> None:
     with pytest.raises(TokenError, match=reason) as raised:
         judge().validate(token(**changed), NOW_S * 1000)
     assert not raised.value.is_over
@@ -108,7 +108,7 @@ def test_the_role_may_lie_deeper_and_in_a_list() -> None:
         (keys(), "[]", "algorithms: none; known are RS256"),
     ],
 )
-def test_a_mistake_in_the_file_is_told(tmp_path: Path, text: str, algorithms: str, mistake: str) -> None:
+def test_a_mistake_in_the_file_is_reported(tmp_path: Path, text: str, algorithms: str, mistake: str) -> None:
     (tmp_path / "jwks.json").write_text(text)
     section = f"tokens:\n  issuer: i\n  audience: a\n  algorithms: {algorithms}\n  keys: jwks.json\n"
     with pytest.raises(ConfigError) as raised:

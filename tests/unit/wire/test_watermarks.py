@@ -9,7 +9,7 @@ import pytest
 from cluster.wire.sequences import Watermarks
 
 
-def test_what_is_at_or_below_the_last_one_is_a_double() -> None:
+def test_a_sequence_at_or_below_the_watermark_is_a_duplicate() -> None:
     marks = Watermarks(10)
     p, q = ("p", 1, 5, 70), ("q", 1, 5, 71)
     assert marks.take([p, p, q], [1, 2, 1]) == set()
@@ -18,7 +18,7 @@ def test_what_is_at_or_below_the_last_one_is_a_double() -> None:
     assert (marks.upto(("p", 1)), marks.upto(("q", 1)), marks.upto(("r", 1))) == (3, 2, 0)
 
 
-def test_instances_of_a_publisher_are_told_apart() -> None:
+def test_instances_of_a_publisher_are_distinguished() -> None:
     marks = Watermarks(10)
     assert marks.take([("p", 1)], [9]) == set()
     assert marks.take([("p", 2)], [1]) == set()
@@ -33,7 +33,7 @@ def test_gaps_are_allowed_and_what_was_overtaken_may_come_no_more() -> None:
     assert marks.raise_to(run, 11)
 
 
-def test_runs_of_one_publisher_that_alternate_are_told_apart_from_neighbours() -> None:
+def test_runs_of_one_publisher_that_alternate_are_distinguished_from_neighbours() -> None:
     """Rows of one run share a tuple object. A different tuple for the same publisher continues its sequence."""
     marks = Watermarks(10)
     first, other, second = ("p", 1, 5, 1), ("q", 1, 5, 2), ("p", 1, 6, 3)
@@ -51,7 +51,7 @@ def test_those_that_were_heard_last_are_remembered() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_any_cut_of_what_comes_says_the_same(seed: int) -> None:
+def test_input_gives_the_same_result_however_it_is_split(seed: int) -> None:
     """Compare the columnar `take` with a one-at-a-time dictionary model, with retransmissions that start anywhere."""
     rng = random.Random(seed)
     model: dict[tuple[str, int], int] = {}

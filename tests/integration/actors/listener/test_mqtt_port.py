@@ -206,7 +206,7 @@ async def test_a_replacement_listens_where_the_first_one_did() -> None:
 
 
 @conversation
-async def test_connections_that_end_together_are_told_in_portions_and_one_with_each_new_one() -> None:
+async def test_simultaneous_disconnects_are_reported_in_batches_and_one_with_each_new_connection() -> None:
     events: list[Event] = []
     clients = Clients(events.append, (LOOPBACK, 0))
     sockets = [ClientSocket(clients) for _ in range(20)]

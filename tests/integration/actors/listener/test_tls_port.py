@@ -86,7 +86,7 @@ async def until_refused(cluster: Sockets, count: int) -> None:
 
 
 @conversation
-async def test_a_client_without_tls_is_told_so(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_client_without_tls_gets_an_explanation(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     async with serving(port_with(authority.certificate(LOOPBACK))) as cluster:
         with pytest.raises(ConnectionLostError, match="this port speaks TLS: its address begins with kittiwakes://"):
             await connect(cluster.doors[0], **PATIENT)
@@ -111,7 +111,7 @@ async def test_a_frame_that_begins_as_tls_does_is_taken_for_what_it_is(authority
 
 
 @conversation
-async def test_a_client_with_tls_at_a_port_without_is_told_so(
+async def test_a_tls_client_at_a_plain_port_gets_an_explanation(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with sockets() as cluster:
@@ -158,7 +158,7 @@ async def test_handshakes_that_fail_disturb_nobody(authority: Authority, caplog:
 
 
 @conversation
-async def test_who_says_nothing_is_given_up(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_peer_times_out(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handshakes, "HELLO_S", 0.01)
     async with serving(port_with(authority.certificate(LOOPBACK))) as cluster:
         with socket.create_connection(address_of(cluster)) as silent:
@@ -254,7 +254,7 @@ async def test_the_files_are_looked_at_again_and_again(authority: Authority, mon
             await asyncio.sleep(0.001)
 
 
-def test_files_that_cannot_be_used_leave_the_old_certificate_and_are_told_once(
+def test_unusable_files_keep_the_old_certificate_and_are_reported_once(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     certificate, key = authority.certificate(LOOPBACK)

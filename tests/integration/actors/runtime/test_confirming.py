@@ -13,7 +13,7 @@ from tests.support.conversation import conversation
 
 
 @conversation
-async def test_the_machines_stand_in_for_the_store_and_a_later_owner_ends_the_process(store_url, monkeypatch):
+async def test_the_machines_substitute_for_the_store_and_a_later_owner_ends_the_process(store_url, monkeypatch):
     is_store_up, check = True, SlotOwner.check
 
     def check_if_up(self):

@@ -75,7 +75,7 @@ def test_the_next_cluster_goes_on(tmp_path: Path) -> None:
     assert (letter["client_id"], letter["attributes"], letter["deliveries"]) == ("lab", {"n": 502}, 2)
 
 
-def test_the_next_cluster_has_what_is_valid(tmp_path: Path) -> None:
+def test_the_next_cluster_has_the_retained_messages(tmp_path: Path) -> None:
     @conversation
     async def work() -> None:
         cluster = await started(tmp_path, "one")

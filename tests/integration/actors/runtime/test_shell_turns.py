@@ -119,7 +119,7 @@ async def test_what_comes_at_once_is_taken_in_turns_between_which_others_have_th
 
 
 @conversation
-async def test_a_tick_is_told_while_lanes_wait() -> None:
+async def test_a_tick_is_delivered_while_lanes_wait() -> None:
     async with actors((MATCHER, 1), (ACCESS_POINT, 1)) as (one, other):
         await other.connect(one)
         places: list[int] = []
@@ -181,7 +181,7 @@ async def test_what_waits_when_its_lane_is_cut_comes_again_once() -> None:
 
 
 @conversation
-async def test_who_judges_others_by_their_silence_takes_all_that_has_come() -> None:
+async def test_an_actor_that_detects_silent_peers_reads_all_its_input_in_one_turn() -> None:
     async with actors((MATCHER, 1), (ACCESS_POINT, 1)) as (one, other):
         await other.connect(one)
         story = Story(one, None)

@@ -73,7 +73,7 @@ async def test_a_cluster_over_sockets_delivers() -> None:
 
 @pytest.mark.full
 @conversation
-async def test_lanes_that_are_cut_lose_and_double_nothing() -> None:
+async def test_cut_lanes_lose_and_duplicate_nothing() -> None:
     """Random lane ends are disconnected repeatedly while three publishers publish and filters change."""
     rng = random.Random(1)
     total = 4000
@@ -269,7 +269,7 @@ async def test_layers_grow_and_shrink_under_traffic() -> None:
 
 
 @conversation
-async def test_roles_that_die_under_traffic_are_brought_back_and_nothing_is_lost_or_doubled() -> None:
+async def test_roles_that_die_under_traffic_are_brought_back_and_nothing_is_lost_or_duplicated() -> None:
     async with (
         sockets(layers=Layers(matchers=2)) as cluster,
         connect(cluster.doors[0], client_id="p") as publisher,
@@ -479,7 +479,7 @@ async def test_what_follows_from_a_memory_waits_until_it_is_on_disk() -> None:
         assert [str(error) for error in one.failures] == ["the disk is full"]
 
 
-def test_the_coordinator_knows_the_time_of_what_it_is_told() -> None:
+def test_the_coordinator_knows_the_time_of_each_event() -> None:
     told: list[Event] = []
 
     class Machine:
@@ -501,7 +501,7 @@ def test_the_coordinator_knows_the_time_of_what_it_is_told() -> None:
 
 
 @conversation
-async def test_a_coordinator_of_a_later_life_is_found_at_the_same_address() -> None:
+async def test_a_restarted_coordinator_is_found_at_the_same_address() -> None:
     async with actors((MATCHER, 5), (COORDINATOR, 1)) as (role, first):
         place = first.member
         role.shell.perform([Connect(Member(*first.peer, 0, place.host, place.port))])

@@ -377,7 +377,7 @@ async def strange_listener(dialler: End, say: Callable[[bytes], bytes]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["garbage", "ready at once", "wrong proof", "too large", "its own call back"])
-def test_a_dialler_does_not_trust_whoever_answers(kind: str) -> None:
+def test_a_dialler_does_not_trust_an_unauthenticated_listener(kind: str) -> None:
     dialler = End(MATCHER_0, target=EXIT_0)
 
     def say(heard: bytes) -> bytes:
@@ -419,7 +419,7 @@ async def test_after_the_handshake_a_frame_over_the_limit_ends_the_connection() 
 
 
 @conversation
-async def test_the_peer_s_end_is_told_once_with_its_reason() -> None:
+async def test_a_close_by_the_peer_is_reported_once_with_its_reason() -> None:
     listener, dialler = End(EXIT_0), End(MATCHER_0, target=EXIT_0)
 
     async def cut() -> None:

@@ -232,7 +232,7 @@ def test_wrong_mutes_are_refused(tmp_path, monkeypatch):
     asyncio.run(scenario())
 
 
-def test_a_test_says_so_and_ends_the_backoff_and_a_missing_condition_is_a_warning(tmp_path):
+def test_a_test_is_marked_as_such_and_ends_the_backoff_and_a_missing_condition_is_a_warning(tmp_path):
     script = [web.Response(status=503, headers={"Retry-After": "3000"})]
 
     async def scenario():

@@ -40,7 +40,7 @@ async def test_sporadic_reads_come_as_a_batch_when_their_time_is_over():
 
 
 @simulated
-async def test_a_burst_comes_without_the_wait_and_a_portion_in_each_turn():
+async def test_a_burst_is_read_without_waiting_one_batch_per_turn():
     gathering, events = await busy()
     gathering.wait_ms = 100_000
     reads = [ClientBytes(number, b"reading", NOW_US) for number in range(TURN_READS + 2)]

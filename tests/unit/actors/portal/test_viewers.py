@@ -43,7 +43,7 @@ class Browser:
 
 @pytest.mark.full(after=5)
 @pytest.mark.parametrize("seed", range(20))
-def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_questions(seed):
+def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_queries(seed):
     rng = random.Random(seed)
     portal = new_portal()
     browsers = [Browser(portal) for _ in range(4)]
@@ -117,7 +117,7 @@ def test_beyond_the_limit_of_pictures_new_areas_get_the_whole_city():
     assert viewer.asked[1].query == MapQuery("no2")
 
 
-def test_limits_of_viewers_and_of_questions():
+def test_limits_of_viewers_and_of_queries():
     portal = new_portal(viewers=2, viewers_per_address=1)
     first = portal.join("a")
     with pytest.raises(RefusedError, match="1 viewers from your address"):

@@ -55,13 +55,15 @@ def test_only_the_cores_that_one_may_run_on_count(stat: Path, monkeypatch: pytes
     "text",
     ["", "cpu0 1 2 3\n", "cpu0 one two\n", "cpu0 0 0 0 0 0 0 0 0\n", STAT.replace("cpu0", "cpu7"), "intr 5\n"],
 )
-def test_what_does_not_say_it_is_not_known(text: str, stat: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_cores_are_unknown_if_the_file_does_not_list_them(
+    text: str, stat: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     runs_on(monkeypatch, 0)
     stat.write_text(text)
     assert busy_cores(stat) is None
 
 
-def test_without_such_a_file_or_such_a_question_it_is_not_known(
+def test_busy_cores_are_unknown_without_the_stat_file_or_the_affinity_call(
     tmp_path: Path, stat: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert busy_cores(tmp_path / "none") is None
@@ -71,7 +73,7 @@ def test_without_such_a_file_or_such_a_question_it_is_not_known(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="of Linux")
-def test_this_machine_says_it() -> None:
+def test_this_machine_reports_its_busy_cores() -> None:
     first = busy_cores()
     assert first is not None
     assert first[1] == resources.usable_cores()[0]

@@ -17,7 +17,7 @@ from cluster.config import ClientPort, Config
         ("192.0.2.9", "192.0.2.7", "192.0.2.9"),
     ],
 )
-def test_clients_of_other_machines_are_told_an_address_that_leads_there(bound: str, lane_host: str, named: str) -> None:
+def test_clients_on_other_machines_are_given_a_reachable_address(bound: str, lane_host: str, named: str) -> None:
     assert _named_host(bound, lane_host) == named
 
 

@@ -169,7 +169,7 @@ def test_a_signal_ends_the_start_but_never_half_connected(fake_ray, number, mome
     assert fake_ray.events == [*events, "shutdown"]
 
 
-def test_a_node_that_has_ended_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_has_ended_is_reported_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ray alone would wait a minute for the dead node."""
 
     class Client:

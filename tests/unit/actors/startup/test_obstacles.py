@@ -57,7 +57,7 @@ def test_nothing_is_in_the_way(tmp_path: Path) -> None:
     assert (tmp_path / "new" / "data").stat().st_mode & 0o777 == 0o700
 
 
-def test_a_port_that_is_taken_is_told_with_who_has_it(tmp_path: Path, taken: int) -> None:
+def test_a_port_in_use_is_reported_with_its_owner(tmp_path: Path, taken: int) -> None:
     with pytest.raises(KittiwakeError, match=rf"port {taken}: address already in use by process {os.getpid()} \("):
         asyncio.run(check_start(config(tmp_path, client_port=ClientPort(port=taken))))
     second = config(tmp_path, client_port=ClientPort(port=taken - 1), layers=Layers(connection_points=2))
@@ -77,13 +77,13 @@ def test_a_port_for_mqtt_that_the_configuration_names_must_be_free(tmp_path: Pat
         asyncio.run(check_start(config(tmp_path, mqtt=MqttSettings(port=7389), metrics=Metrics(), layers=two)))
 
 
-def test_a_rule_about_payloads_that_means_nothing_is_told(tmp_path: Path) -> None:
+def test_an_invalid_payload_rule_is_reported(tmp_path: Path) -> None:
     rule = MqttPayload(topic="a/{rest...}/b")
     with pytest.raises(ConfigError, match=r"mqtt.payloads: payload rule 1 \(.*\): .* must be the last level"):
         asyncio.run(check_start(config(tmp_path, mqtt=MqttSettings(payloads=[rule]))))
 
 
-def test_a_certificate_that_no_client_would_take_is_told(tmp_path: Path) -> None:
+def test_a_certificate_that_no_client_would_accept_is_reported(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
 
     def port(**options: Any) -> ClientPort:
@@ -109,7 +109,7 @@ with socket.create_server(("127.0.0.1", 0)) as server:
 """
 
 
-def test_a_port_of_another_cluster_is_told_with_its_name(tmp_path: Path) -> None:
+def test_a_port_of_another_cluster_is_reported_with_its_name(tmp_path: Path) -> None:
     """The listener is a child of the cluster's main process."""
     first = config(tmp_path / "first")
     write_run_file(first, RunFile("first", os.getpid(), "127.0.0.1", 1, "", []))
@@ -132,13 +132,15 @@ def test_a_port_whose_process_is_just_ending_is_waited_for(tmp_path: Path, monke
         asyncio.run(check_start(config(tmp_path, client_port=ClientPort(port=server.getsockname()[1]))))
 
 
-def test_a_port_of_somebody_else_is_told(tmp_path: Path, taken: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_used_by_another_program_is_reported(
+    tmp_path: Path, taken: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "_holder_of", lambda port: None)
     with pytest.raises(KittiwakeError, match="already in use by a process of another user"):
         asyncio.run(check_start(config(tmp_path, client_port=ClientPort(port=taken))))
 
 
-def test_an_address_of_another_machine_is_told(tmp_path: Path) -> None:
+def test_an_address_of_another_machine_is_reported(tmp_path: Path) -> None:
     port = ClientPort(host="192.0.2.200", port=7400, insecure=True)
     with pytest.raises(KittiwakeError, match=r"192\.0\.2\.200:7400.*client_port"):
         asyncio.run(check_start(config(tmp_path, client_port=port)))
@@ -164,7 +166,7 @@ def test_a_port_of_metrics_on_another_address_is_none_of_the_clients(tmp_path: P
     module._check_ports(config(tmp_path, client_port=ClientPort(port=7), metrics=Metrics(host="127.0.0.2", port=7)))
 
 
-def test_a_metrics_port_that_is_taken_is_told_and_nothing_is_refused(tmp_path: Path, taken: int) -> None:
+def test_a_metrics_port_that_is_taken_is_reported_and_nothing_is_refused(tmp_path: Path, taken: int) -> None:
     made = config(tmp_path, metrics=Metrics(port=taken))
     assert str(metrics_port_taken(made)).startswith(f"process {os.getpid()} (")
     asyncio.run(check_start(made))
@@ -172,7 +174,7 @@ def test_a_metrics_port_that_is_taken_is_told_and_nothing_is_refused(tmp_path: P
     assert metrics_port_taken(config(tmp_path)) is None
 
 
-def test_a_folder_that_nothing_can_be_written_to_is_told_with_what_chooses_another(tmp_path: Path) -> None:
+def test_an_unwritable_folder_is_reported_with_how_to_choose_another(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     folder = tmp_path / "file" / "data"  # a file as parent fails even for root, unlike permissions
     said = f"{re.escape(str(folder))}: the folder is not writable .*; `--directory` or data_directory chooses another"
@@ -191,7 +193,7 @@ def hold(directory: Path) -> int:
     return file
 
 
-def test_a_data_directory_in_use_is_told_with_the_process_and_how_to_have_another(tmp_path: Path) -> None:
+def test_a_data_directory_in_use_is_reported_with_the_process_and_how_to_choose_another(tmp_path: Path) -> None:
     made = config(tmp_path, name="first")
     write_run_file(made, RunFile("first", os.getpid(), "127.0.0.1", 1, "00", []))
     file = hold(tmp_path)

@@ -10,7 +10,7 @@ from actors.startup import progress as module
 from actors.startup.progress import StepProgress
 
 
-def test_what_takes_long_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_step_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "WAIT_LIMIT_S", 0.0)
     said: queue.Queue[str] = queue.Queue()
     progress = StepProgress(said.put)
@@ -24,7 +24,7 @@ def test_what_takes_long_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert said.empty()
 
 
-def test_what_is_soon_over_is_not_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_quick_step_is_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "WAIT_LIMIT_S", 600.0)
     said: list[str] = []
     progress = StepProgress(said.append)

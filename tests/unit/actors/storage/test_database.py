@@ -12,7 +12,7 @@ from actors.storage.database import StoreError, file_system_of, open_database
 SCRIPT = "PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS one (number INTEGER);"
 
 
-def test_a_lock_is_told_and_on_a_network_disk_that_its_server_may_keep_it(
+def test_a_lock_is_reported_with_a_hint_about_the_server_on_a_network_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "one.db"
@@ -28,7 +28,7 @@ def test_a_lock_is_told_and_on_a_network_disk_that_its_server_may_keep_it(
     open_database(path, 1, SCRIPT, timeout_s=0.0).close()
 
 
-def test_the_innermost_mount_says_which_file_system_it_is(tmp_path: Path) -> None:
+def test_the_innermost_mount_determines_the_file_system(tmp_path: Path) -> None:
     mounts = tmp_path / "mounts"
     mounts.write_text(
         f"root / ext4 rw 0 0\nserver:/a {tmp_path}/with\\040space nfs4 rw 0 0\nsrv {tmp_path}/other nfs rw 0 0\n"

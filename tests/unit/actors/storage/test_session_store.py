@@ -138,7 +138,7 @@ def test_it_holds_what_the_disk_of_the_simulator_holds(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_portion_that_fails_leaves_nothing(tmp_path: Path) -> None:
+def test_a_batch_that_fails_leaves_nothing(tmp_path: Path) -> None:
     store = opened(tmp_path)
     broken = SaveSubscription(1, 0, None, "block", b"")  # type: ignore[arg-type]
     with pytest.raises(StoreError, match=r"sessions-3\.db: NOT NULL"):
@@ -176,7 +176,7 @@ def test_another_format_is_refused(tmp_path: Path) -> None:
         opened(tmp_path)
 
 
-def test_sessions_are_forgotten_and_dead_letters_stay(tmp_path: Path) -> None:
+def test_sessions_are_deleted_and_dead_letters_stay(tmp_path: Path) -> None:
     store = opened(tmp_path)
     store.write([SaveSession(1, b"x"), DeadLetter(b"{}")])
     store.close()
@@ -199,7 +199,7 @@ def test_dead_letters_are_lines_and_bounded(tmp_path: Path) -> None:
     store.close()
 
 
-def test_the_writer_writes_in_order_and_says_how_far(tmp_path: Path) -> None:
+def test_the_writer_writes_in_order_and_reports_its_progress(tmp_path: Path) -> None:
     said: queue.SimpleQueue[int] = queue.SimpleQueue()
     writer = Writer(opened(tmp_path), stored=said.put, failed=lambda error: said.put(-1))
     for number in range(1, 51):
@@ -216,7 +216,7 @@ def test_the_writer_writes_in_order_and_says_how_far(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_writer_that_fails_says_so_and_nothing_is_stored_after(tmp_path: Path) -> None:
+def test_a_writer_that_fails_reports_it_and_nothing_is_stored_after(tmp_path: Path) -> None:
     failed = threading.Event()
     said: list[int] = []
     store = opened(tmp_path)

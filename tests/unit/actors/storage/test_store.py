@@ -186,7 +186,7 @@ def test_a_write_that_fails_changes_nothing(tmp_path: Path) -> None:
         store.write(encode_state(StoredState(epoch=1)), operation(1, state="done"))
 
 
-def test_lives_are_counted(tmp_path: Path) -> None:
+def test_incarnations_are_counted(tmp_path: Path) -> None:
     path = tmp_path / "coordinator.db"
     with opened(path) as store:
         assert store.last_incarnation() == (0, 0)

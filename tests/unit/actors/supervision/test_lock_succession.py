@@ -123,7 +123,7 @@ def test_without_locks_the_one_there_is_goes_on_and_knows_it(tmp_path: Path, mon
     assert not mine.lockable
 
 
-def test_any_other_trouble_with_the_lock_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_other_lock_error_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def flock(file: int, operation: int) -> None:
         raise OSError(errno.EIO, "the disk is broken")
 

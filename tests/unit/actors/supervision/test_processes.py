@@ -38,13 +38,13 @@ def told(forbidden: bool) -> tuple[str, set[str], str]:
 
 
 @pytest.mark.full
-def test_a_process_that_began_behind_all_others_is_as_urgent_as_they_or_says_why_not() -> None:
+def test_a_process_started_at_low_priority_regains_normal_priority_or_reports_why_not() -> None:
     _, nice, logged = told(forbidden=False)
     assert (nice == {"0"}) != ("RAY_worker_niceness=0" in logged), (nice, logged)
 
 
 @pytest.mark.full
-def test_one_that_may_not_change_that_says_so() -> None:
+def test_a_process_that_may_not_change_its_priority_reports_it() -> None:
     began, nice, logged = told(forbidden=True)
     assert nice == {began}
     assert "behind every other process" in logged

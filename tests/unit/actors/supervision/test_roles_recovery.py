@@ -108,7 +108,7 @@ def test_a_connection_point_that_left_before_a_recovery_is_ignored_until_its_slo
     assert [name for _, name, _ in access.published(CP1)] == ["p1"]
 
 
-def test_an_access_point_takes_nothing_of_a_connection_point_until_it_says_renew() -> None:
+def test_an_access_point_accepts_nothing_from_a_connection_point_until_it_sends_renew() -> None:
     bench = Access()
     assert bench.published(CP0) == [(1, "p0", 1)]
     bench.recover(2)
@@ -140,7 +140,7 @@ def test_a_renew_that_comes_before_its_recovery_opens_nothing() -> None:
     assert bench.published(CP0) == []
 
 
-def test_what_an_access_point_had_gathered_and_waited_for_is_forgotten() -> None:
+def test_what_an_access_point_had_gathered_and_waited_for_is_discarded() -> None:
     bench = Access()
     bench.tell(CP0, publications(("p0", 1, 1)))
     (sent,) = bench.tell(CP0, ChangeSubscriptions([SubscriptionChange(1, 5, FORM)]))[-1:]
@@ -272,7 +272,7 @@ def of_epoch(epoch: int, runs: list[Any], found: Any = None, **others: Any) -> A
     return type(made)(epoch, *(getattr(made, name) for name in made.__struct_fields__[1:]))
 
 
-def test_an_exit_point_forgets_what_it_had_released_and_hands_it_over_again() -> None:
+def test_an_exit_point_clears_its_record_of_what_it_released_and_hands_it_over_again() -> None:
     bench = exits.Bench()
     found = {0: {LISTENER: [0]}}
     bench.join(exits.result([exits.run(first=1)], found))
@@ -289,7 +289,7 @@ def test_an_exit_point_forgets_what_it_had_released_and_hands_it_over_again() ->
     assert bench.machine.gauges()["unacknowledged_runs"] == 0
 
 
-def test_results_of_an_earlier_epoch_are_void() -> None:
+def test_results_of_an_earlier_epoch_are_discarded() -> None:
     bench = exits.Bench()
     found = {0: {LISTENER: [0]}}
     bench.join(exits.result([exits.run(first=1)], found, expect=(0, 1)))
@@ -328,7 +328,7 @@ def test_no_token_of_another_incarnation_comes_back() -> None:
     assert bench.acknowledged() == [(exits.PUBLISHER, upto, []) for upto in (1, 2, 3)]
 
 
-def test_what_a_predecessor_settles_of_an_earlier_epoch_is_void() -> None:
+def test_what_a_predecessor_settles_of_an_earlier_epoch_is_discarded() -> None:
     bench = exits.Bench()
     renewed(bench, 3)
     bench.feed(Received(Peer(EXIT_POINT, 1), PublisherSettled(2, "a", 1, 1, exits.PUBLISHER, 6, [])))
@@ -415,6 +415,6 @@ def test_a_new_incarnation_gets_its_first_view_by_recover() -> None:
     assert fresh.handle(LaneUp(M1)) == [Send(COORDINATOR_PEER, Installed(2))]
 
 
-def test_groups_of_the_fixture_are_where_they_are_said_to_be() -> None:
+def test_the_groups_of_the_fixture_have_the_expected_owners() -> None:
     assert {TWO.holders(one)[0] for one in STAYS} == {0}
     assert {TWO.holders(one)[0] for one in MOVES} == {1}

@@ -55,7 +55,7 @@ async def test_one_is_made_up_for_when_what_it_was_taken_for_is_over() -> None:
 
 
 @conversation
-async def test_the_next_life_takes_over_what_is_warm_and_ends_the_rest() -> None:
+async def test_the_next_incarnation_adopts_warm_spares_and_stops_the_rest() -> None:
     ray = Ray()
     warm, dead, another, superfluous = Actor(), Actor("it is dead"), Actor(), Actor()
     used = Actor(free=False)
@@ -72,7 +72,7 @@ async def test_the_next_life_takes_over_what_is_warm_and_ends_the_rest() -> None
 
 
 @conversation
-async def test_without_any_configured_those_of_an_earlier_life_are_ended() -> None:
+async def test_inherited_spares_are_stopped_if_none_are_configured() -> None:
     ray = Ray()
     spares = ray.spares(0)
     former = Actor()
@@ -83,7 +83,7 @@ async def test_without_any_configured_those_of_an_earlier_life_are_ended() -> No
 
 
 @conversation
-async def test_one_of_an_earlier_life_is_there_while_others_load_and_those_are_not_waited_for() -> None:
+async def test_an_inherited_warm_spare_is_available_without_waiting_for_those_that_load() -> None:
     ray = Ray()
     loading, warm = Actor(cold=True), Actor()
     spares = ray.spares(2, life=5)

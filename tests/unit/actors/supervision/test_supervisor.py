@@ -171,7 +171,7 @@ async def test_a_process_that_was_stopped_has_not_died(bench: Bench) -> None:
 
 
 @going
-async def test_a_start_that_fails_is_told_with_the_first_line_of_its_reason(bench: Bench) -> None:
+async def test_a_start_that_fails_is_reported_with_the_first_line_of_its_reason(bench: Bench) -> None:
     bench.monkeypatch.setattr("actors.supervision.supervisor.STOP_S", 0.01)  # the stand-in never answers
     bench.starting = OSError("port 7400 is taken\nTraceback")
     bench.supervisor.spawn(PEER, 9, "")
@@ -245,7 +245,7 @@ def test_another_machines_process_and_one_that_is_no_role_get_no_signal(
     going(work)(bench)
 
 
-def test_the_log_tells_once_who_died_and_who_was_taken_for_dead(
+def test_the_log_reports_once_which_slice_died_and_which_was_presumed_dead(
     bench: Callable[[], Bench], caplog: pytest.LogCaptureFixture
 ) -> None:
     async def work(made: Bench) -> None:
@@ -269,7 +269,7 @@ def test_the_log_tells_once_who_died_and_who_was_taken_for_dead(
 
 
 @going
-async def test_one_that_gets_on_with_loading_is_told_of_until_it_is_there(bench: Bench) -> None:
+async def test_the_progress_of_a_loading_slice_is_reported_until_it_is_ready(bench: Bench) -> None:
     used = iter(((1.0, ""), (1.01, ""), (1.02, "store_unavailable"), (2.0, "")))
     bench.held = asyncio.Event()
 
@@ -292,7 +292,7 @@ async def test_one_that_gets_on_with_loading_is_told_of_until_it_is_there(bench:
 
 
 @going
-async def test_what_an_earlier_life_had_started_is_watched_by_its_name(bench: Bench) -> None:
+async def test_a_slice_started_by_an_earlier_incarnation_is_watched_by_name(bench: Bench) -> None:
     bench.actors["matcher-3-5"] = Actor()
     bench.supervisor.watch(PEER, 5)
     bench.supervisor.watch(PEER, 6)
@@ -356,6 +356,6 @@ async def test_a_new_coordinator_stops_and_adds_slices_in_the_shared_process(ben
     assert sorted(actor.calls) == ["last", "stop"]
 
 
-def test_a_number_is_a_roles_only_if_its_process_says_so() -> None:
+def test_a_pid_belongs_to_a_role_only_if_its_process_confirms_it() -> None:
     assert not module._is_role(os.getpid())
     assert not module._is_role(1 << 30)

@@ -29,7 +29,7 @@ from cluster.wire.codec import encode_frame
 from tests.support.cluster.connection_point import NOW_US, Edge, hello, publish, small_config
 
 
-def test_clients_are_let_in_when_the_coordinator_says_so() -> None:
+def test_clients_are_admitted_when_the_coordinator_allows_it() -> None:
     assert Edge().instructions == [ServeClients()]
 
 
@@ -165,7 +165,7 @@ def test_silence_ends_a_connection_after_three_heartbeats() -> None:
     assert edge.bye(connection).code == "timeout"
 
 
-def test_whoever_answers_pings_stays() -> None:
+def test_a_client_that_answers_pings_stays_connected() -> None:
     edge = Edge()
     connection = edge.login()
     for _ in range(10):
@@ -211,7 +211,7 @@ def test_the_newest_login_of_a_name_wins() -> None:
     assert new not in edge.closed
 
 
-def test_the_coordinator_may_say_that_a_login_elsewhere_won() -> None:
+def test_the_coordinator_may_report_that_a_login_elsewhere_won() -> None:
     edge = Edge(slot=1)
     connection = edge.login()
     key = edge.key(connection)
@@ -234,7 +234,7 @@ def test_the_same_instance_that_is_elsewhere_now_has_moved() -> None:
     assert "moved" in frames.RECONNECT_CODES
 
 
-def test_the_cluster_says_bye_to_all_when_it_stops() -> None:
+def test_the_cluster_sends_bye_to_all_when_it_stops() -> None:
     edge = Edge()
     connections = [edge.login("a"), edge.login("b"), edge.connect()]
     edge.feed(Received(COORDINATOR_PEER, DisconnectClients()))

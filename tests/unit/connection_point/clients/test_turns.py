@@ -140,7 +140,7 @@ def test_a_paused_client_is_not_taken_for_a_silent_one() -> None:
     assert edge.heard(loud)[-1] == frames.Done(5000)
 
 
-def test_changes_under_way_are_bounded_over_all_clients() -> None:
+def test_pending_changes_are_bounded_across_all_clients() -> None:
     edge = Edge(Config())
     first, second = edge.login("first"), edge.login("second")
     flood(edge, first, *(frames.Subscribe(number, number, "a > 1", "block") for number in range(2000)))
@@ -159,7 +159,7 @@ def test_changes_under_way_are_bounded_over_all_clients() -> None:
     assert edge.machine.gauges()["changes_underway"] == 0
 
 
-def test_large_normal_forms_under_way_are_bounded_in_bytes() -> None:
+def test_pending_large_normal_forms_are_bounded_in_bytes() -> None:
     edge = Edge(Config())
     client = edge.login()
     costly = " and ".join(f"(a{number} > 1 or b{number} < 2)" for number in range(10))
@@ -218,7 +218,7 @@ def test_who_does_not_read_gets_no_notifications_until_it_does() -> None:
     assert isinstance(notify, frames.Notify)
 
 
-def test_drops_are_told_when_the_client_reads_again_and_not_one_by_one() -> None:
+def test_drops_are_reported_when_the_client_reads_again_and_not_one_by_one() -> None:
     edge = Edge(Config())
     deaf = edge.login(receive_window=1)
     edge.subscribe(deaf, 1, policy="drop_oldest")

@@ -30,7 +30,7 @@ def rows(session: int, *numbers: int) -> list[Any]:
     return [(number, number, [(session, [0])]) for number in numbers]
 
 
-def test_a_notification_says_whose_when_and_for_which_subscriptions() -> None:
+def test_a_notification_carries_its_publisher_time_and_subscriptions() -> None:
     edge = Edge()
     connection, session = listening(edge)
     edge.subscribe(connection, 2)
@@ -164,7 +164,7 @@ def test_block_holds_back_the_runs_beyond_the_queue_and_drops_nothing() -> None:
     assert (gauges["held_runs"], gauges["dropped"], gauges["queued"]) == (0, 0, 0)
 
 
-def test_a_run_is_held_until_the_last_of_its_subscribers_has_room() -> None:
+def test_a_run_is_held_until_the_last_of_its_subscribers_has_space() -> None:
     edge = Edge()
     quick, one = listening(edge, "quick", receive_window=100)
     slow, two = listening(edge, "slow", receive_window=1)
@@ -195,7 +195,7 @@ def test_a_client_that_leaves_lets_go_what_it_held() -> None:
     assert tokens_of(edge) == [6, 7, 8]
 
 
-def test_whoever_holds_others_up_and_consumes_nothing_is_sent_off_as_slow() -> None:
+def test_a_client_that_blocks_others_and_consumes_nothing_is_disconnected_as_slow() -> None:
     edge = Edge(small_config(stall_ms=2_000))
     connection, session = listening(edge, receive_window=1)
     edge.deliver(*rows(session, *range(1, 9)))
@@ -209,7 +209,7 @@ def test_whoever_holds_others_up_and_consumes_nothing_is_sent_off_as_slow() -> N
     assert sorted(tokens_of(edge)) == list(range(1, 9))
 
 
-def test_whoever_consumes_a_little_stays() -> None:
+def test_a_client_that_consumes_a_little_stays_connected() -> None:
     edge = Edge(small_config(stall_ms=2_000))
     connection, session = listening(edge, receive_window=1)
     edge.deliver(*rows(session, *range(1, 12)))
@@ -233,7 +233,7 @@ def test_reporting_the_same_count_again_is_no_progress() -> None:
     assert edge.bye(connection).code == "slow"
 
 
-def test_a_stall_that_ended_without_consuming_is_forgotten() -> None:
+def test_a_stall_that_ended_without_consuming_is_cleared() -> None:
     """The first stall ends when the client closes the subscription; a much later stall is timed from zero."""
     edge = Edge(small_config(stall_ms=2_000))
     connection, session = listening(edge, receive_window=1)
@@ -262,7 +262,7 @@ def test_a_slow_subscriber_that_holds_nobody_up_may_sleep() -> None:
     assert connection not in edge.closed
 
 
-def test_drop_oldest_removes_counts_and_tells_and_holds_nobody_up() -> None:
+def test_drop_oldest_counts_and_reports_drops_and_blocks_nobody() -> None:
     edge = Edge()
     connection, session = listening(edge, policy="drop_oldest", receive_window=2)
     edge.drain()
@@ -298,7 +298,7 @@ def test_drop_newest_keeps_what_waits_and_holds_nobody_up() -> None:
     assert (gauges["dropped"], gauges["dropped_newest"], gauges["dropped_oldest"], gauges["queued"]) == (4, 4, 0, 2)
 
 
-def test_latest_per_key_tells_what_was_outdated_and_what_the_limit_took() -> None:
+def test_latest_per_key_reports_what_was_superseded_and_what_the_limit_dropped() -> None:
     edge = Edge()
     connection, session = listening(edge, policy="latest_per_key(`no 2`)", receive_window=1)
     edge.deliver(*rows(session, 1), payload=msgpack.packb({"x": 0}))
@@ -354,7 +354,7 @@ def test_what_comes_at_once_and_fits_in_flight_meets_no_policy() -> None:
         assert connection not in edge.closed
 
 
-def test_drops_are_counted_at_once_and_told_when_the_client_reads() -> None:
+def test_drops_are_counted_at_once_and_reported_when_the_client_reads() -> None:
     edge = Edge()
     connection, session = listening(edge, policy="drop_oldest")
     edge.feed(ClientFull(connection))
@@ -378,7 +378,7 @@ def overflowing(edge: Edge, policy: str = "drop_oldest") -> tuple[int, int]:
     return connection, session
 
 
-def test_drops_are_told_ten_times_a_second_at_the_most() -> None:
+def test_drops_are_reported_at_most_ten_times_a_second() -> None:
     edge = Edge()
     connection, session = overflowing(edge)
     for number in range(7, 17):
@@ -396,7 +396,7 @@ def test_drops_are_told_ten_times_a_second_at_the_most() -> None:
     assert edge.heard(connection) == [], "once"
 
 
-def test_drops_are_told_before_what_is_written_after_them() -> None:
+def test_drops_are_reported_before_what_is_written_after_them() -> None:
     edge = Edge()
     connection, session = overflowing(edge)
     edge.deliver(*rows(session, 7))
@@ -409,7 +409,7 @@ def test_drops_are_told_before_what_is_written_after_them() -> None:
     assert notify.sequence == struct.pack("<Q", 4)
 
 
-def test_drops_are_told_before_a_change_is_answered_and_before_the_end() -> None:
+def test_drops_are_reported_before_a_change_is_answered_and_before_the_end() -> None:
     edge = Edge()
     connection, session = overflowing(edge)
     edge.deliver(*rows(session, 7))
@@ -425,7 +425,7 @@ def test_drops_are_told_before_a_change_is_answered_and_before_the_end() -> None
     assert isinstance(bye, frames.Bye)
 
 
-def test_drops_kept_back_for_a_client_that_left_are_forgotten() -> None:
+def test_drops_kept_back_for_a_client_that_left_are_discarded() -> None:
     edge = Edge()
     connection, session = overflowing(edge)
     edge.deliver(*rows(session, 7))
@@ -504,7 +504,7 @@ def test_order_is_that_of_arrival_over_exit_points() -> None:
     assert delivered == {0: Delivered([1, 2]), 3: Delivered([1])}
 
 
-def test_tokens_of_two_exit_points_are_told_apart() -> None:
+def test_tokens_of_two_exit_points_are_distinguished() -> None:
     edge = Edge()
     connection, session = listening(edge, receive_window=1)
     for exit_point in (0, 1):

@@ -61,7 +61,7 @@ def test_spaces_and_the_spelling() -> None:
         ("latest_per_key(\ud800)", "a lone surrogate", 15),
     ],
 )
-def test_refusals_say_what_and_where(text: str, reason: str, position: int | None) -> None:
+def test_refusals_give_the_reason_and_the_position(text: str, reason: str, position: int | None) -> None:
     with pytest.raises(PolicyError) as caught:
         policy_of(text)
     assert reason in caught.value.reason

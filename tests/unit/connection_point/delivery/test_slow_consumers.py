@@ -169,7 +169,7 @@ async def test_a_client_that_was_disconnected_comes_back() -> None:
 
 
 @simulated
-async def test_the_strictest_of_several_decides_and_each_is_told() -> None:
+async def test_the_strictest_of_several_decides_and_each_is_notified() -> None:
     async with LocalCluster(config=SMALL) as local, local.connect("p") as publisher:
         client = await local.connect("slow", receive_window=1)
         weak = await client.subscribe("exists n", policy="latest_per_key(station)")

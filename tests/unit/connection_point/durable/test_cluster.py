@@ -47,7 +47,7 @@ async def test_what_is_published_while_nobody_is_connected_waits() -> None:
 
 
 @simulated
-async def test_a_lost_connection_loses_and_doubles_nothing() -> None:
+async def test_a_lost_connection_loses_and_duplicates_nothing() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher, durable(local) as client:
         subscription = await client.subscribe("n > 0")
         await publish(publisher, 1, 2)
@@ -63,7 +63,7 @@ async def test_a_lost_connection_loses_and_doubles_nothing() -> None:
 
 
 @simulated
-async def test_a_crash_of_the_home_loses_and_doubles_nothing() -> None:
+async def test_a_crash_of_the_home_loses_and_duplicates_nothing() -> None:
     async with (
         LocalCluster(connection_points=2) as local,
         local.connect("p", connection_point=1) as publisher,
@@ -93,7 +93,7 @@ async def test_a_crash_of_the_home_while_the_program_is_away() -> None:
 
 
 @simulated
-async def test_a_client_is_sent_to_where_its_session_lives() -> None:
+async def test_a_client_is_redirected_to_the_home_of_its_session() -> None:
     async with LocalCluster(connection_points=3) as local, local.connect("p", connection_point=2) as publisher:
         async with durable(local) as client:
             await client.subscribe("n > 0")
@@ -150,7 +150,7 @@ async def test_what_is_refused_comes_again_and_in_the_end_is_a_dead_letter() -> 
 
 
 @simulated
-async def test_the_quota_is_counted_and_told() -> None:
+async def test_the_quota_is_counted_and_reported() -> None:
     config = Config(durable=Durable(queue_messages=3))
     async with LocalCluster(config=config) as local, local.connect("p") as publisher:
         async with durable(local) as client:
@@ -190,7 +190,7 @@ async def test_a_session_that_is_ended_is_gone() -> None:
 
 
 @simulated
-async def test_a_session_that_is_lost_is_begun_anew_and_says_so() -> None:
+async def test_a_lost_session_is_recreated_and_the_loss_is_reported() -> None:
     async with LocalCluster() as local, local.connect("p") as publisher, durable(local) as client:
         subscription = await client.subscribe("n > 0")
         await publish(publisher, 1)

@@ -97,7 +97,7 @@ def test_a_new_coordinator_is_asked_again_where_the_sessions_live_of_those_who_w
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_question_that_a_coordinator_took_to_its_end_is_not_waited_for(late: bool) -> None:
+def test_a_request_lost_with_the_coordinator_is_not_waited_for(late: bool) -> None:
     """Otherwise the coordinator would keep a session that never started assigned here forever."""
     bench = Bench()
     bench.close(greet(bench))

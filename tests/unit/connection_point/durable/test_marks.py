@@ -89,7 +89,7 @@ def test_marks_end_when_the_time_is_over_and_their_rows_with_them() -> None:
     moved.session.check()
 
 
-def test_a_recovery_begins_the_time_anew() -> None:
+def test_a_recovery_restarts_the_expiry_of_watermarks() -> None:
     moved = Moved()
     moved.pass_time(1)
     moved.homes.restart_mark_expiry()
@@ -99,7 +99,7 @@ def test_a_recovery_begins_the_time_anew() -> None:
     assert not moved.remembers
 
 
-def test_another_incarnation_begins_it_anew() -> None:
+def test_a_new_incarnation_restarts_the_expiry_of_watermarks() -> None:
     moved = Moved()
     moved.pass_time(1)
     moved.restart()

@@ -80,7 +80,7 @@ def test_two_are_served_one_behind_the_other() -> None:
     home.session.check()
 
 
-def test_a_later_life_goes_on_where_this_one_was() -> None:
+def test_retained_delivery_resumes_where_it_was_after_a_crash() -> None:
     home, initial = served()
     initial.upto = (*P, 5)
     initial.resume([(*P, [5])])
@@ -169,7 +169,7 @@ async def taken(subscription: Any, count: int) -> list[tuple[int, bool, bool]]:
 
 
 @simulated
-async def test_a_durable_subscription_is_given_what_is_valid_then_what_is_live() -> None:
+async def test_a_durable_subscription_gets_retained_messages_then_live_ones() -> None:
     async with LocalCluster(connection_points=2) as local, local.connect("p", connection_point=1) as publisher:
         for n in (1, 2, 3):
             await publisher.publish({"n": n}, valid_for=60)

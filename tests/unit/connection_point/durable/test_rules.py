@@ -41,7 +41,7 @@ async def test_a_sum_goes_on_over_programs_connections_and_a_crash() -> None:
 
 
 @simulated
-async def test_an_alarm_that_began_before_a_crash_is_told_after_it() -> None:
+async def test_an_alarm_that_began_before_a_crash_is_delivered_after_it() -> None:
     async with LocalCluster(config=SOON) as local, durable(local) as client:
         alarms = await client.subscribe("n > 0", when="n > 5", lasting=0.1, per="all")
         await publish(client, 9)
@@ -73,7 +73,7 @@ async def test_the_state_moves_with_the_session_and_is_on_disk_at_its_new_home()
 
 
 @simulated
-async def test_what_is_valid_is_taken_once() -> None:
+async def test_retained_messages_are_processed_once() -> None:
     async with LocalCluster(config=SOON) as local, durable(local) as client:
         for n in (1, 2):
             await client.publish({"n": n}, valid_for=60)
@@ -145,7 +145,7 @@ async def test_each_later_program_learns_that_a_rule_has_ended() -> None:
 
 @pytest.mark.parametrize(("later", "expected"), [("n < 50", [20, 21]), ("n < 10", ["restarted", 1])])
 @simulated
-async def test_what_waits_is_told_only_if_the_permission_is_the_same(later, expected) -> None:
+async def test_queued_results_are_delivered_only_if_the_permission_is_unchanged(later, expected) -> None:
     async with (
         LocalCluster(config=SOON, users=users("n < 50")) as local,
         local.connect("station", user="station", **QUICK) as station,
@@ -161,7 +161,7 @@ async def test_what_waits_is_told_only_if_the_permission_is_the_same(later, expe
 
 
 @simulated
-async def test_a_program_that_starts_again_takes_up_its_rule_though_it_asks_for_what_is_valid() -> None:
+async def test_a_restarted_program_resumes_its_rule_even_if_it_requests_retained_messages() -> None:
     async with LocalCluster(config=SOON) as local, local.connect("p") as publisher:
         await publisher.publish({"n": 1}, valid_for=60)
         async with durable(local) as client:

@@ -48,7 +48,7 @@ async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
 
 
 @simulated
-async def test_rates_are_measured_between_two_questions():
+async def test_rates_are_measured_between_two_requests():
     async with LocalCluster() as cluster, cluster.connect("lab", durable=True) as lab:
         table = machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts.table
 

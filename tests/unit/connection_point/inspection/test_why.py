@@ -119,14 +119,14 @@ def test_it_is_bounded_and_the_oldest_goes_first() -> None:
     assert recent.rejection("p", FRAMES) == "bad"
 
 
-def test_frames_taken_in_tell_when_and_whose() -> None:
+def test_received_frames_record_their_time_and_publisher() -> None:
     recent = Recent()
     recent.accepted += [Run("p", 1, 1, 1, 10, 100), Run("q", 1, 2, 5, 1, 200)]
     assert [recent.taken_us("p", sequence) for sequence in (1, 10, 11)] == [100, 100, None]
     assert recent.taken_us("q", 5) == 200
 
 
-def test_a_queue_tells_what_waits_and_whether_more_may_go() -> None:
+def test_a_queue_reports_its_backlog_and_whether_more_may_be_sent() -> None:
     outbox = MemoryQueue(window=3, flight_bytes=100, queue_messages=10, queue_bytes=10_000, frame_bytes=4096)
     assert outbox.has_credit()
     outbox.push(chunk(("p", 1, [0]), payload=b"x" * 200))
@@ -187,7 +187,7 @@ def test_a_notification_on_its_way() -> None:
     assert delivery(ask(edge, key, 0, "stranger", 1), 1, a=0) == "not_matching"
 
 
-def test_what_was_dropped_says_so() -> None:
+def test_a_dropped_publication_is_reported_as_dropped() -> None:
     edge = Edge(small_config(queue_messages=1))
     connection = edge.login(receive_window=1)
     edge.subscribe(connection, 0, policy="drop_oldest")
@@ -253,7 +253,7 @@ def test_how_far_a_publisher_has_come() -> None:
     assert facts["publisher"] == {"taken_us": NOW_US, "rejected": "too odd"}, "remembered beyond the session"
 
 
-def test_what_was_taken_in_before_the_subscription_says_so() -> None:
+def test_a_publication_accepted_before_the_subscription_is_reported_as_such() -> None:
     edge = Edge()
     publisher, subscriber = edge.login("roof"), edge.login("lab")
     edge.say(publisher, publish(1))
@@ -312,7 +312,7 @@ def error_of(sent: list[Any]) -> str:
     return one.message.error
 
 
-def test_the_question_goes_to_both_and_their_answers_come_together() -> None:
+def test_the_request_goes_to_both_and_their_answers_come_together() -> None:
     control = serving(connection_points=2)
     first, second = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
     lab, roof = client_key(0, 5), client_key(1, 6)
@@ -330,7 +330,7 @@ def test_the_question_goes_to_both_and_their_answers_come_together() -> None:
     assert control.feed(Received(first, Explained(1, b"{}"))) == [], "and what comes late is nothing"
 
 
-def test_the_clusters_id_says_where_to_ask() -> None:
+def test_the_clusters_id_determines_where_to_ask() -> None:
     control = serving(connection_points=2)
     lab = client_key(1, 5)
     sent = request(control, subscription=int(subscription_id(lab, 3)))
@@ -376,11 +376,11 @@ def test_one_that_is_lost_meanwhile_is_named_at_once() -> None:
         ({"client": "lab"}, "unknown field `client`"),
     ],
 )
-def test_questions_that_are_none(arguments: dict[str, Any], error: str) -> None:
+def test_invalid_requests(arguments: dict[str, Any], error: str) -> None:
     assert error in error_of(request(serving(), **arguments))
 
 
-def test_questions_are_bounded() -> None:
+def test_requests_are_bounded() -> None:
     control = serving()
     control.feed(Received(Peer(CONNECTION_POINT, 0), SessionOpened("lab", client_key(0, 5), 1)))
     for asker in range(OPEN_MAX):
@@ -441,7 +441,7 @@ async def test_in_a_cluster() -> None:
 
 
 @simulated
-async def test_what_the_matchers_refuse_is_told_with_their_reason() -> None:
+async def test_what_the_matchers_refuse_is_reported_with_their_reason() -> None:
     async with LocalCluster() as cluster, cluster.connect("lab") as lab, cluster.connect("roof") as roof:
         await lab.subscribe("no2 > 40")
         roof._packer.limits = msgspec.structs.replace(roof._packer.limits, string_bytes=1 << 20)

@@ -177,7 +177,7 @@ def given_retained(*, durable: bool) -> tuple[Bench, int]:
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_what_was_given_as_valid_is_not_delivered_when_its_publisher_sends_it_again(durable: bool) -> None:
+def test_a_message_delivered_as_retained_is_not_repeated_when_its_publisher_resends_it(durable: bool) -> None:
     """For example, the publisher missed the acknowledgement, and the exit points lost their state in a recovery."""
     bench, client = given_retained(durable=durable)
     number = bench.session_number(client)
@@ -189,7 +189,7 @@ def test_what_was_given_as_valid_is_not_delivered_when_its_publisher_sends_it_ag
     assert notify.sequence == pack(UINT64, [3])
 
 
-def test_what_was_given_as_valid_is_not_taken_anew_by_the_next_incarnation() -> None:
+def test_a_message_delivered_as_retained_is_not_repeated_by_the_next_incarnation() -> None:
     bench, _ = given_retained(durable=True)
     after = bench.again()
     client = durable_client(after, known=True)

@@ -109,7 +109,7 @@ def test_what_was_gathered_goes_the_old_way_and_what_follows_the_new_one() -> No
     assert peer.slot == ways[edge.key(clients[0])], "publications and changes keep to one way"
 
 
-def test_a_change_under_way_is_answered_from_the_old_access_point() -> None:
+def test_a_pending_change_is_answered_from_the_old_access_point() -> None:
     edge, (client,) = logged_in(1)
     edge.say(client, frames.Subscribe(7, 1, "a > 1", "block"))
     ((_, change),) = edge.to_peers()
@@ -134,7 +134,7 @@ def test_who_logs_in_after_the_commit_gets_a_new_access_point() -> None:
     assert kinds(edge) == [(AP1, "Publications")]
 
 
-def test_a_commit_that_is_said_again_is_answered_and_switches_nothing() -> None:
+def test_a_repeated_commit_is_answered_and_switches_nothing() -> None:
     edge, _ = logged_in(1)
     tell(edge, prepare(next_view(1)))
     tell(edge, Commit(2))
@@ -144,7 +144,7 @@ def test_a_commit_that_is_said_again_is_answered_and_switches_nothing() -> None:
     assert tell(edge, Commit(2)) == [(COORDINATOR_PEER, "EpochDone")]
 
 
-def test_after_an_abort_the_next_view_is_forgotten() -> None:
+def test_after_an_abort_the_next_view_is_discarded() -> None:
     edge, (client,) = logged_in(1)
     tell(edge, prepare(next_view(1)))
     assert tell(edge, Abort(2)) == [(COORDINATOR_PEER, "Settled")]
@@ -348,7 +348,7 @@ def test_one_that_stays_does_not_leave() -> None:
     assert edge.feed(Received(COORDINATOR_PEER, Retire(2))) == [Send(COORDINATOR_PEER, Settled(2))]
 
 
-def test_a_new_coordinator_is_told_who_is_logged_in() -> None:
+def test_a_new_coordinator_is_sent_the_logged_in_clients() -> None:
     edge, clients = logged_in(2)
     edge.sent.clear()
     edge.feed(LaneUp(COORDINATOR_PEER))

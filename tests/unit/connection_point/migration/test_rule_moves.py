@@ -46,7 +46,7 @@ async def summing(config=TWO, initial="valid"):
 
 @pytest.mark.parametrize("lost", [None, TransferRules, RulesTaken])
 @simulated
-async def test_a_sum_goes_on_and_what_is_valid_is_not_taken_again(lost, monkeypatch) -> None:
+async def test_a_sum_continues_and_retained_messages_are_not_processed_again(lost, monkeypatch) -> None:
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 10)
     async with summing() as (local, publisher, summed):
         Tap(local).at[lost] = lambda: False
@@ -81,7 +81,9 @@ async def test_a_retained_reading_is_not_added_again_when_it_is_retransmitted_af
 
 @pytest.mark.parametrize(("initial", "expected"), [("valid", ["restarted", 1, 5]), ("none", ["restarted", 4])])
 @simulated
-async def test_a_former_connection_that_breaks_restarts_the_rule_with_what_is_valid_if_asked(initial, expected) -> None:
+async def test_a_former_connection_that_breaks_restarts_the_rule_with_retained_messages_if_asked(
+    initial, expected
+) -> None:
     async with summing(initial=initial) as (local, publisher, summed):
         (former,) = [socket for (peer, _), socket in local._sockets.items() if peer == LEAVER]
         former.arrive = lambda data, arrive=former.arrive: None if b"moved" in data else arrive(data)

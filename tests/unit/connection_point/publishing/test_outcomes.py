@@ -47,7 +47,7 @@ def answer(edge: Edge, key: int, upto: int, outcome: tuple[int, int], rejected: 
     edge.feed(Received(Peer(EXIT_POINT, 0), Acknowledge([(key, upto, refused)], outcomes, edge.since)))
 
 
-def test_each_acknowledgement_says_what_became_of_its_publications() -> None:
+def test_each_acknowledgement_reports_what_became_of_its_publications() -> None:
     edge = Edge()
     connection = edge.login()
     key = edge.key(connection)
@@ -61,7 +61,7 @@ def test_each_acknowledgement_says_what_became_of_its_publications() -> None:
     assert books(edge.machine.gauges()) == (5, 2, 1, 1, 1, 0, 0), "again, after a recovery"
 
 
-def test_what_a_publisher_has_left_behind_is_entered_when_it_is_told() -> None:
+def test_outcomes_for_a_departed_publisher_are_counted_when_they_arrive() -> None:
     edge = Edge()
     connection = edge.login()
     key = edge.key(connection)
@@ -78,7 +78,7 @@ def test_what_a_publisher_has_left_behind_is_entered_when_it_is_told() -> None:
     assert books(edge.machine.gauges()) == (6, 5, 1, 0, 0, 0, 0), "neither again, nor for one that was never here"
 
 
-def test_if_a_slice_dies_first_nobody_will_tell() -> None:
+def test_outcomes_for_a_departed_publisher_are_unknown_if_a_slice_dies_first() -> None:
     edge = Edge()
     gone, stays = edge.login("gone"), edge.login("stays")
     edge.say(gone, publish(1, 3))

@@ -85,7 +85,7 @@ def test_an_acknowledgement_of_what_was_never_sent_is_a_broken_invariant() -> No
 
 
 @pytest.mark.parametrize("upto", [0, 1, 2])
-def test_an_acknowledgement_that_comes_again_after_a_recovery_says_nothing_new(upto: int) -> None:
+def test_an_acknowledgement_that_comes_again_after_a_recovery_reports_nothing_new(upto: int) -> None:
     edge = Edge()
     connection = edge.login()
     edge.say(connection, publish(1, 2), publish(3, 3))
@@ -161,7 +161,7 @@ def test_more_than_the_window_is_over_credit() -> None:
     assert edge.bye(connection).code == "over_credit"
 
 
-def test_acknowledged_publications_make_room_in_the_window() -> None:
+def test_acknowledged_publications_free_space_in_the_window() -> None:
     edge = Edge()
     connection = edge.login()
     edge.say(connection, publish(1, 4), publish(5, 4))
@@ -220,7 +220,7 @@ def told_once(edge: Edge, connection: int) -> None:
     assert edge.heard(connection) == [frames.Acknowledged(1, 1000, 20_000, [])]
 
 
-def test_acknowledgements_that_nobody_waits_for_are_told_together_with_the_next_tick() -> None:
+def test_acknowledgements_that_nobody_waits_for_are_sent_together_with_the_next_tick() -> None:
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -236,7 +236,7 @@ def test_acknowledgements_that_nobody_waits_for_are_told_together_with_the_next_
     assert edge.heard(connection) == []
 
 
-def test_whoever_waits_is_told_at_once_of_all_before() -> None:
+def test_a_waiting_publisher_gets_all_earlier_acknowledgements_at_once() -> None:
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -252,7 +252,7 @@ def test_whoever_waits_is_told_at_once_of_all_before() -> None:
     assert edge.heard(connection) == []
 
 
-def test_what_is_valid_is_told_at_once() -> None:
+def test_a_retained_message_is_acknowledged_at_once() -> None:
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -265,7 +265,7 @@ def test_what_is_valid_is_told_at_once() -> None:
     assert edge.heard(connection) == [frames.Acknowledged(2, 1000, 20_000, [])]
 
 
-def test_a_publisher_that_may_want_its_credit_is_told_at_once() -> None:
+def test_a_publisher_that_may_want_its_credit_is_acknowledged_at_once() -> None:
     """Acknowledgements may be delayed only while half the publication credit and 4,096 bytes remain."""
     edge = ample()
     connection = edge.login()
@@ -291,7 +291,7 @@ def test_a_publisher_that_may_want_its_credit_is_told_at_once() -> None:
     assert edge.heard(connection) == [], "496 are not told, of 1,000"
 
 
-def test_a_changed_credit_is_told_at_once() -> None:
+def test_a_changed_credit_is_sent_at_once() -> None:
     edge = Edge(
         small_config(
             publish_window=1000, publish_first_window=1000, publish_window_bytes=20_000, publish_pool_bytes=30_000
@@ -307,7 +307,7 @@ def test_a_changed_credit_is_told_at_once() -> None:
     assert edge.heard(first) == []
 
 
-def test_a_client_is_told_what_was_gathered_before_bye() -> None:
+def test_gathered_acknowledgements_are_sent_before_bye() -> None:
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -321,7 +321,7 @@ def test_a_client_is_told_what_was_gathered_before_bye() -> None:
     assert edge.heard(connection) == []
 
 
-def test_a_client_that_is_gone_is_told_nothing() -> None:
+def test_a_client_that_is_gone_is_sent_nothing() -> None:
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -332,7 +332,7 @@ def test_a_client_that_is_gone_is_told_nothing() -> None:
     assert edge.heard(connection) == []
 
 
-def test_a_client_is_told_what_was_gathered_before_a_ping() -> None:
+def test_gathered_acknowledgements_are_sent_before_a_ping() -> None:
     """The Pong then implies that the client has the acknowledgement and will not retransmit."""
     edge = ample()
     connection = edge.login()
@@ -384,7 +384,7 @@ def test_each_client_keeps_to_one_access_point() -> None:
     assert len({peer for peers in by_client.values() for peer in peers}) == 3
 
 
-def test_a_publisher_that_is_taken_over_begins_anew() -> None:
+def test_a_publisher_that_is_taken_over_starts_with_fresh_state() -> None:
     edge = Edge()
     old = edge.login("lab")
     edge.say(old, publish(1, 8))
@@ -406,7 +406,7 @@ def settled(edge: Edge, connection: int, first: int) -> int:
     return message.runs[0].settled
 
 
-def test_a_run_says_what_its_publisher_does_not_send_again() -> None:
+def test_a_run_states_what_its_publisher_does_not_send_again() -> None:
     edge = Edge()
     connection = edge.login()
     assert settled(edge, connection, 41) == 40

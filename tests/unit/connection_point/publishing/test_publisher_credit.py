@@ -230,7 +230,7 @@ def test_who_publishes_much_that_is_refused_has_to_wait_and_others_do_not() -> N
 
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(5))
-def test_whoever_keeps_to_its_credit_is_never_cut_off(seed: int) -> None:
+def test_a_publisher_within_its_credit_is_never_disconnected(seed: int) -> None:
     """Acknowledgements are late and randomly batched, publications are rejected at random, and limits change."""
     rng = random.Random(seed)
     edge = edge_for(publications_per_s=rng.choice((5, 50, 5000)))

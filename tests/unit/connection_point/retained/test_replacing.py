@@ -36,7 +36,7 @@ MANY = Config(layers=Layers(connection_points=3, access_points=2, matchers=2, ex
 
 
 @simulated
-async def test_the_latest_is_valid_whoever_published_it_wherever() -> None:
+async def test_the_latest_message_is_retained_regardless_of_publisher_and_connection_point() -> None:
     async with (
         LocalCluster(config=MANY) as cluster,
         cluster.connect("one", connection_point=0) as one,
@@ -148,7 +148,7 @@ def test_nobody_is_given_what_is_undecided_and_who_searches_waits() -> None:
     assert [one.sequence for one in found.publications] == [1, 2]
 
 
-def test_a_publisher_is_told_when_all_others_have_replaced_and_not_before() -> None:
+def test_a_publisher_is_acknowledged_when_all_others_have_replaced_and_not_before() -> None:
     bench = Bench(others=True)
     client = bench.login()
     bench.say(client, frames.Publish(1, 1, *packed({"a": 1}), MINUTE_MS, 0, ["k"]))

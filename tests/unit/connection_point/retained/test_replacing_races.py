@@ -93,7 +93,7 @@ def test_an_earlier_one_does_not_win_with_an_answer_from_before_the_later_one_ar
 
 
 @pytest.mark.parametrize(("permitted", "winner"), [(True, 30), (False, 18)])
-def test_an_earlier_one_is_valid_if_the_later_one_is_refused(permitted, winner):
+def test_an_earlier_message_is_retained_if_the_later_one_is_refused(permitted, winner):
     pair = Pair()
     pair.publish(0, "third", k=1)
     pair.run()
@@ -102,7 +102,7 @@ def test_an_earlier_one_is_valid_if_the_later_one_is_refused(permitted, winner):
     assert pair.winners() == [("k", "p", winner)]
 
 
-def test_an_earlier_one_is_valid_if_the_later_one_is_lost_in_a_crash():
+def test_an_earlier_message_is_retained_if_the_later_one_is_lost_in_a_crash():
     pair = Pair()
     pair.publish(1, "p", k=30)
     pair.take()

@@ -21,7 +21,7 @@ MANY = Layers(connection_points=3, access_points=2, matchers=2, exit_points=2)
 
 
 @simulated
-async def test_the_example_of_the_manual_prints_what_it_says() -> None:
+async def test_the_example_of_the_manual_prints_the_documented_output() -> None:
     text = manual.marked("reference/sdk.md", "valid")
     code = text.partition("```python\n")[2].partition("```")[0].replace("from kittiwake import connect\n", "")
     said = [line.partition("  # ")[2] for line in code.splitlines() if "print(" in line]
@@ -53,7 +53,7 @@ def closed_door(*_: object) -> None:
 
 
 @simulated
-async def test_a_new_subscription_gets_the_valid_ones_that_match_then_live_ones() -> None:
+async def test_a_new_subscription_gets_the_retained_messages_that_match_then_live_ones() -> None:
     async with (
         LocalCluster(config=Config(layers=MANY)) as cluster,
         cluster.connect("one", connection_point=0) as one,
@@ -147,7 +147,7 @@ async def test_a_returning_subscriber_is_given_what_it_has_missed_and_nothing_tw
 
 
 @simulated
-async def test_a_connection_point_that_leaves_hands_over_what_is_valid() -> None:
+async def test_a_connection_point_that_leaves_hands_over_its_retained_messages() -> None:
     async with (
         LocalCluster(config=Config(layers=MANY)) as cluster,
         cluster.connect("sensor", connection_point=2) as sensor,
@@ -186,7 +186,7 @@ async def test_beyond_the_limits_a_publication_is_delivered_and_not_kept() -> No
 
 
 @simulated
-async def test_a_small_window_takes_the_valid_ones_bit_by_bit_and_live_ones_wait_behind_them() -> None:
+async def test_a_small_window_gets_retained_messages_gradually_and_live_ones_wait_behind_them() -> None:
     config = Config(layers=Layers(connection_points=2), flow=Flow(receive_window=4, queue_messages=1000))
     async with (
         LocalCluster(config=config) as cluster,
@@ -201,7 +201,7 @@ async def test_a_small_window_takes_the_valid_ones_bit_by_bit_and_live_ones_wait
 
 
 @simulated
-async def test_a_group_and_the_wide_stream_are_given_what_is_valid_too() -> None:
+async def test_a_group_and_the_wide_stream_are_given_retained_messages_too() -> None:
     async with LocalCluster() as cluster, cluster.connect("lab") as lab:
         await lab.publish_many([{"n": n} for n in range(4)], valid_for=60)
         group = await lab.subscribe_many(["n < 2", "n >= 2"], initial="valid")

@@ -49,7 +49,7 @@ from tests.unit.connection_point.retained.support import gauge, rest, take
 from tests.unit.connection_point.support import recover, resume
 
 
-def test_what_is_valid_is_acknowledged_when_it_is_on_disk() -> None:
+def test_a_retained_message_is_acknowledged_when_it_is_on_disk() -> None:
     bench = Bench()
     client = bench.login()
     bench.publish(client, 1, 2)
@@ -86,7 +86,7 @@ def test_what_became_of_publications_is_entered_in_order_when_their_publisher_ha
     assert [gauges[name] for name in outcomes] == [3, 0, 0, 3, 0]
 
 
-def test_who_publishes_nothing_valid_waits_for_no_disk() -> None:
+def test_a_publisher_that_retains_nothing_does_not_wait_for_the_disk() -> None:
     bench = Bench()
     client = bench.login()
     bench.say(client, publish(1))
@@ -133,7 +133,7 @@ def test_a_resent_publication_is_acknowledged_only_when_its_copy_has_been_matche
     assert [one.upto for one in bench.heard(client) if isinstance(one, frames.Acknowledged)] == [1]
 
 
-def test_who_has_gone_is_not_told() -> None:
+def test_a_departed_publisher_is_not_acknowledged() -> None:
     bench = Bench()
     client = bench.login()
     bench.publish(client, 1)
@@ -159,7 +159,7 @@ def kept(bench: Bench, *for_ms: int) -> int:
     return client
 
 
-def test_the_next_incarnation_has_what_is_still_valid_for_the_time_that_is_left() -> None:
+def test_the_next_incarnation_retains_messages_for_their_remaining_time() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS, 1_000, UNTIL_UNPUBLISHED)
     after = bench.again(NOW_US + 10_000_000)
@@ -177,7 +177,7 @@ def test_the_next_incarnation_has_what_is_still_valid_for_the_time_that_is_left(
     assert [one.sequence for one in after.again().valid()] == [3]
 
 
-def test_a_question_with_what_is_no_filter_is_a_broken_invariant() -> None:
+def test_a_query_with_an_invalid_filter_is_a_broken_invariant() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS)
     with pytest.raises(AssertionError, match="connection point 1 asks with not a normal form: "):
@@ -185,7 +185,7 @@ def test_a_question_with_what_is_no_filter_is_a_broken_invariant() -> None:
     assert [one.sequence for one in bench.valid()] == [1], "nothing is left of that question"
 
 
-def test_a_clock_that_was_set_back_makes_nothing_valid_for_longer() -> None:
+def test_a_clock_that_was_set_back_extends_no_time_to_live() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS)
     assert [one.left_ms for one in bench.again(NOW_US - 10**12).valid()] == [MINUTE_MS]
@@ -202,7 +202,7 @@ def test_what_is_kept_before_the_clock_begins_lasts_as_long() -> None:
     bench.machine.parts.retained.store.check()
 
 
-def test_a_withdrawal_is_told_when_it_is_on_disk_and_outlives_the_incarnation() -> None:
+def test_a_withdrawal_is_acknowledged_when_it_is_on_disk_and_outlives_the_incarnation() -> None:
     bench = Bench()
     client = kept(bench, MINUTE_MS)
     bench.say(client, frames.Unpublish(7, 5, 1))
@@ -239,7 +239,7 @@ def test_old_withdrawals_leave_the_disk(monkeypatch: pytest.MonkeyPatch) -> None
     assert bench.disk.read().withdrawals == [SaveWithdrawal("lab", 5, 1), SaveWithdrawal("lab", 5, 3)]
 
 
-def test_other_connection_points_are_told_when_it_is_on_disk() -> None:
+def test_other_connection_points_are_notified_when_it_is_on_disk() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS)
     bench.told()
@@ -279,7 +279,7 @@ def test_who_leaves_has_nothing_on_disk_that_others_have() -> None:
 
 
 @simulated
-async def test_a_crash_of_the_connection_point_costs_nothing_that_is_valid() -> None:
+async def test_a_crash_of_the_connection_point_loses_no_retained_message() -> None:
     home = Peer(CONNECTION_POINT, 0)
     layers = Layers(connection_points=2)
     async with (

@@ -100,7 +100,7 @@ async def test_an_update_keeps_the_state_while_the_rule_is_the_same() -> None:
 
 
 @simulated
-async def test_what_holds_now_is_told_when_it_is_asked_for() -> None:
+async def test_the_current_state_is_sent_on_request() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         alarms = await lab.subscribe("x is number", when="x > 5", per="k")
         plain = await lab.subscribe("x is number")
@@ -118,7 +118,7 @@ async def test_what_holds_now_is_told_when_it_is_asked_for() -> None:
 
 
 @simulated
-async def test_what_is_valid_is_taken_first() -> None:
+async def test_retained_messages_are_processed_first() -> None:
     """An alarm that began before the subscription is reported at once; later publications are processed after it."""
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab, cluster.connect("truck") as truck:
         for key, x in (("a", 9), ("b", 1), ("c", 8)):
@@ -148,7 +148,7 @@ async def cut(cluster: LocalCluster, client: Client) -> None:
 
 
 @simulated
-async def test_a_lost_connection_is_told() -> None:
+async def test_a_lost_connection_is_reported() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab, cluster.connect("other") as other:
         counted = await lab.subscribe("x > 0", show="count() as n")
         plain = await lab.subscribe("x > 0")
@@ -218,7 +218,7 @@ async def test_what_cannot_be_is_refused_with_its_place() -> None:
 
 
 @simulated
-async def test_a_new_permission_forgets_what_the_user_may_not_have_any_more() -> None:
+async def test_a_new_permission_discards_what_the_user_may_not_have_any_more() -> None:
     async with (
         LocalCluster(config=SOON, users=users("all")) as cluster,
         cluster.connect("ann", user="ann") as ann,
@@ -253,7 +253,7 @@ async def test_what_holds_now_has_nothing_that_the_user_may_not_receive_any_more
 
 
 @simulated
-async def test_why_nothing_was_told() -> None:
+async def test_why_explains_that_a_rule_emitted_nothing() -> None:
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         await lab.subscribe("temp is number", when="temp > 8", lasting="1h", per="truck")
         reading = {"truck": "T1", "temp": 9}
@@ -369,7 +369,7 @@ def test_a_client_that_does_not_read_gets_what_is_due_later_and_holds_up_who_pub
     assert len(told(edge, connection)) == 7
 
 
-def test_what_holds_now_is_not_told_to_a_client_whose_queue_is_full() -> None:
+def test_the_current_state_is_not_sent_to_a_client_whose_queue_is_full() -> None:
     edge, connection = edge_with(msgspec.structs.replace(KNOWING, receive_window=1), queue_messages=2)
     edge.subscribe(connection, 1, "a > 1 then when a > 1 per a")
     edge.deliver((1, 1, [(edge.session_number(connection), [1])]), payload=READING)

@@ -57,7 +57,7 @@ def test_everything_is_sent_once_within_the_window_and_a_step(seed: int, monkeyp
     assert sorted(sent) == list(range(count))
 
 
-def test_a_change_that_is_underway_is_not_sent_twice() -> None:
+def test_a_pending_change_is_not_sent_twice() -> None:
     change = SubscriptionChange(1, 100, b"f")
     task = ChangeReplay(iter([(AP0, change), (AP0, change), (AP1, SubscriptionChange(2, 101, None))]))
     assert task.step() == {AP0: [change], AP1: [SubscriptionChange(2, 101, None)]}

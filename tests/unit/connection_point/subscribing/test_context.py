@@ -177,7 +177,7 @@ async def test_no_value_gets_past_the_permission():
 
 @both_sessions
 @conversation
-async def test_what_is_valid_at_a_new_place_is_given_once(is_durable):
+async def test_retained_messages_at_a_new_location_are_delivered_once(is_durable):
     async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as city:
         await publish(city, 9000, 3000, 600, 0, valid_for=600)
         async with cluster.connect("me", durable=is_durable, **QUICK) as me:
@@ -197,7 +197,7 @@ async def test_what_is_valid_at_a_new_place_is_given_once(is_durable):
 
 @both_sessions
 @conversation
-async def test_a_rule_takes_each_valid_reading_once(is_durable):
+async def test_a_rule_processes_each_retained_reading_once(is_durable):
     async with LocalCluster() as cluster, cluster.connect("me", durable=is_durable) as me:
         await publish(me, 1, 2000, 4000, valid_for=600)
         total = await me.subscribe(AROUND, initial="valid", show="sum(n) as n")
@@ -229,7 +229,7 @@ async def test_what_waits_in_the_queue_after_a_reconnect_does_not_come_twice():
 
 
 @conversation
-async def test_what_stays_in_view_is_not_given_again_though_it_is_forgotten(monkeypatch):
+async def test_what_stays_in_view_is_not_given_again_though_it_is_no_longer_tracked(monkeypatch):
     monkeypatch.setattr(filters, "REMEMBERED", 1)
     async with LocalCluster() as cluster, durable(cluster) as me:
         await publish(me, 1, 2, 3, 550, valid_for=600)
@@ -262,7 +262,7 @@ async def test_a_durable_session_keeps_its_context_without_a_client(event):
 
 
 @conversation
-async def test_a_rule_that_has_moved_with_its_client_still_gets_what_is_valid_at_a_new_place():
+async def test_a_rule_that_has_moved_with_its_client_still_gets_retained_messages_at_a_new_location():
     async with LocalCluster(connection_points=2) as cluster, cluster.connect(connection_point=1) as me:
         await publish(me, 1, 2000, valid_for=600)
         await me.set_context(north(0))

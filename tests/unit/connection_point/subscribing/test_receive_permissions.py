@@ -385,7 +385,7 @@ def test_a_subscription_that_is_being_closed_is_guarded_until_it_is(late: bool) 
     assert (COORDINATOR_PEER, UsersInForce(2)) in office.to_peers()
 
 
-def test_what_a_rule_has_told_is_withheld_but_for_its_end() -> None:
+def test_the_results_of_a_rule_are_withheld_except_for_its_end_notice() -> None:
     """The rule's state may include publications that the client is no longer allowed to see."""
     payloads = [pack({"count": 7}), pack({"code": "folding.parts"})]
     chunk = Chunk(

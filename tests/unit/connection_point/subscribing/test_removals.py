@@ -40,7 +40,7 @@ def remove_all(edge: Edge, first: list[SubscriptionChange]) -> list[int]:
 
 
 @pytest.mark.full
-def test_what_many_leave_behind_at_once_is_removed_in_portions_and_all_of_it() -> None:
+def test_subscriptions_of_many_departed_clients_are_all_removed_in_batches() -> None:
     edge, clients, ids = crowd("a", "b", "c")
     for client in clients:
         edge.close(client)

@@ -66,7 +66,7 @@ def test_a_batch_that_fails_leaves_nothing(config):
     assert saved(config) == EMPTY
 
 
-def test_the_least_recently_active_publishers_are_forgotten(config, monkeypatch):
+def test_the_least_recently_active_publishers_are_evicted(config, monkeypatch):
     for module in (session_store, postgres_sessions):
         monkeypatch.setattr(module, "TOOK_KEPT", 200)
     with opened(config) as store:
