@@ -1,7 +1,7 @@
 """Mutants that lose valid publications in a connection point crash, or revive invalid ones; see `mutants.py`.
 
 Each removes one rule of `cluster/connection_point/retained/store.py` about persisting, restoring or waiting for the
-disk. No known seed catches those with `seeds=0`; `unit/connection_point/test_valid_disk.py` covers them.
+disk. No known seed catches those with `seeds=0`; `test_retained_disk.py` covers them.
 """
 
 from __future__ import annotations

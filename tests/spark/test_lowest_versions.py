@@ -32,7 +32,7 @@ TESTS = {
         "tests/integration/actors/sinks/test_postgres.py",
         "tests/integration/actors/sinks/test_text.py",
         "tests/integration/actors/sinks/test_webhook.py",
-        "tests/integration/actors/test_exporter.py",
+        "tests/integration/actors/monitoring/test_exporter.py",
         "tests/integration/metrics/test_dashboard_drawing.py",
         "tests/integration/output/store/test_s3.py",
         "tests/unit/autoscaler/test_cron.py",
@@ -40,7 +40,7 @@ TESTS = {
         "tests/unit/commands/test_tls.py",
         "tests/unit/output",
         "tests/unit/payloads",
-        "tests/unit/test_config.py",
+        "tests/unit/config/test_config.py",
         "tests/unit/users/test_tokens.py",
     ],
 }

@@ -22,7 +22,7 @@ from cluster.config import (
 from cluster.errors import ConfigError
 from cluster.language import FilterLimits
 
-CONFIGS = Path(__file__).parents[2] / "configs"
+CONFIGS = Path(__file__).parents[3] / "configs"
 
 
 def test_without_a_file_everything_has_its_default() -> None:
