@@ -1,7 +1,7 @@
 """Measure the README's performance table in one sitting, with each row's peers in the same run.
 
     uv run python -m bench.headlines                          # on an idle machine; writes bench/headlines.json
-    uv run python -m tests.docs.generate                      # copies the table to README.md and docs/benchmarks.md
+    uv run python -m tests.docs.generate                      # copies the table to the README and the manual
     uv run python -m bench.headlines --small --to small.json  # only checks that everything runs
 
 The peers are Debian's `mosquitto` and `nats-server`. The file keeps each benchmark's complete output.

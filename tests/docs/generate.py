@@ -339,7 +339,7 @@ def current(name):
     return texts
 
 
-HEADLINE_PAGES = ("../README.md", "benchmarks.md")
+HEADLINE_PAGES = ("../README.md", "benchmarks/README.md")
 
 
 def with_headlines(name):

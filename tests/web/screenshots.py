@@ -17,7 +17,7 @@ from tests.support.web.browser import chromium, opened
 from tests.support.web.demo import staying_demo
 from tests.web.city_support import LARO, city
 
-FOLDER = Path(__file__).parents[2] / "actors" / "web" / "screenshots"
+FOLDER = Path(__file__).parents[2] / "docs" / "images"
 PHONE = {"width": 390, "height": 844, "device_scale_factor": 2, "is_mobile": True, "has_touch": True}
 FOR_THE_MANUAL = {
     "desktop": ("?limit=40", {}),

@@ -3,7 +3,7 @@
     uv run python -m bench.autoscale --pattern devices --plot devices.png
     sudo .venv/bin/python -m bench.autoscale --pattern devices --machines
 
-docs/benchmarks-scaling.md describes the method. The exit status is 1 if a goal is missed.
+docs/benchmarks/scaling.md describes the method. The exit status is 1 if a goal is missed.
 """
 
 from __future__ import annotations
