@@ -368,7 +368,8 @@ class Session:
         """Replace the in-memory queue with a durable one, and share the state that the durable queue persists."""
         self.outbox = NO_OUTBOX
         self.queue = self.durable = durable
-        self.subscriptions.serving, self.subscriptions.initials = durable.serving, durable.initials
+        self.subscriptions.serving = durable.reservations.serving
+        self.subscriptions.initials = durable.reservations.initials
         self.context = durable.context
 
     @property

@@ -70,7 +70,7 @@ def test_reporting_what_was_not_sent_is_refused() -> None:
     assert not home.session.consume(3)
     assert not home.session.consume(-1)
     assert not home.session.acknowledge([3])
-    assert not home.session.refuse([3], 0)
+    assert not home.session.settlement.refuse([3], home.session.redelivered_for, 0)
     assert home.session.consume(2)
 
 
@@ -120,16 +120,16 @@ def test_what_is_refused_comes_again_first_and_in_the_end_is_dead() -> None:
     home.session.push(chunk(1, 5))
     home.sync()
     home.take()
-    assert home.session.refuse([2, 1], 0)
+    assert home.session.settlement.refuse([2, 1], home.session.redelivered_for, 0)
     assert home.take() == []
     home.sync()
     assert home.take() == [(1, True), (2, True)]
     home.session.acknowledge([1])
-    home.session.refuse([2], 0)
-    home.session.retry_due(100)
+    home.session.settlement.refuse([2], home.session.redelivered_for, 0)
+    home.session.settlement.retry_due(100)
     home.sync()
     assert home.take() == [(2, True), (4, False)]
-    home.session.refuse([2], 0)
+    home.session.settlement.refuse([2], home.session.redelivered_for, 0)
     (told,) = home.session.take_drops()
     assert told == Dropped("max_deliver", 1, [(0, 1)], struct.pack("<Q", 2))
     home.sync()
@@ -138,8 +138,8 @@ def test_what_is_refused_comes_again_first_and_in_the_end_is_dead() -> None:
     assert b'"position":2' in line
     assert b'"deliveries":3' in line
     assert b'"attributes":{"n":2}' in line
-    assert home.session.take_counts() == (0, 1)
-    assert home.session.take_counts() == (0, 0)
+    assert home.session.losses.take_counts() == (0, 1)
+    assert home.session.losses.take_counts() == (0, 0)
 
 
 def test_the_delay_after_a_refusal_doubles_up_to_its_limit() -> None:
@@ -149,19 +149,19 @@ def test_the_delay_after_a_refusal_doubles_up_to_its_limit() -> None:
     home.sync()
     times = []
     for now_ms in range(0, 230_000, 100):
-        home.session.retry_due(now_ms)
+        home.session.settlement.retry_due(now_ms)
         home.sync()
         while sent := home.take():
             assert sent == [(1, bool(times))], "it keeps its place in the window"
             times.append(now_ms)
-            home.session.refuse([1, 1], now_ms)
+            home.session.settlement.refuse([1, 1], home.session.redelivered_for, now_ms)
             home.sync()
             home.session.check()
     assert times == [0, 0, *accumulate([100, 200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 51_200, 60_000, 60_000])]
     home.session.acknowledge([1])
     home.sync()
     assert home.take() == [(2, False)]
-    assert not home.session.has_delayed
+    assert not home.session.progress.delayed
 
 
 def test_a_client_that_reports_nothing_has_seen_the_first_unacknowledged_notification() -> None:
@@ -409,7 +409,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             home.round()
             home.stored(rng.choice([None, 1]))
         elif operation < 0.6:
-            session.retry_due(rng.choice([0, 60_000]))
+            session.settlement.retry_due(rng.choice([0, 60_000]))
             note(home.take())
         elif operation < 0.7 and pending:
             # A client does not acknowledge notifications that it wants redelivered.
@@ -425,7 +425,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             pending = [one for one in pending if one not in chosen]
         elif operation < 0.8 and pending and connected:
             chosen = rng.sample(pending, 1)
-            assert session.refuse(chosen, 0)
+            assert session.settlement.refuse(chosen, session.redelivered_for, 0)
             refused.update(chosen)
             pending = [one for one in pending if one not in chosen]
         elif 0.8 < operation < 0.83 and connected and not closed:
@@ -453,12 +453,12 @@ def test_random_operations_and_crashes(seed: int) -> None:
             home.crash()
             pending.clear()
             refused.clear()
-            lost = {one for one in told if one in home.session._queue.entries}
+            lost = {one for one in told if one in home.session.queue.entries}
             assert len(lost) <= window, f"{len(lost)} acknowledged ones come again"
             told -= lost
             connected = False
             # Unconfirmed notifications may be lost in the crash, and their positions are reused.
-            pushed = home.session._queue.next - 1
+            pushed = home.session.queue.next - 1
             assert pushed >= max(promises), "what was promised is lost"
             seen &= set(range(1, pushed + 1))
             told &= set(range(1, pushed + 1))

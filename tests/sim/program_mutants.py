@@ -11,7 +11,7 @@ from unittest.mock import patch
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.run_tokens import RunTokens
-from cluster.connection_point.durable import DurableSession, NotifyBatch
+from cluster.connection_point.durable import DurableSession, NotifyBatch, moving
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.settlement import Settlement
@@ -94,22 +94,22 @@ def promised_before_stored(replace: Replace) -> None:
 
 @mutant("both homes of a session that moves deliver what both have taken", seeds=10, scenario="moves")
 def taken_by_both(replace: Replace) -> None:
-    original = DurableSession.take_over
+    original = moving.take_over
 
-    def take_over(self: DurableSession, state: bytes, deliveries: bytes, entries: Any, _: object, **__: Any) -> None:
-        original(self, state, deliveries, entries, [])
+    def take_over(session: DurableSession, state: bytes, deliveries: bytes, entries: Any, _: object, **__: Any) -> None:
+        original(session, state, deliveries, entries, [])
 
-    replace(DurableSession, "take_over", take_over)
+    replace(moving, "take_over", take_over)
 
 
 @mutant("what a session is owed stays at its former home", seeds=20, scenario="moves")
 def owed_stays_behind(replace: Replace) -> None:
-    original = DurableSession.take_over
+    original = moving.take_over
 
-    def take_over(self: DurableSession, state: bytes, deliveries: bytes, _: object, marks: Any, **__: Any) -> None:
-        original(self, state, deliveries, [], marks)
+    def take_over(session: DurableSession, state: bytes, deliveries: bytes, _: object, marks: Any, **__: Any) -> None:
+        original(session, state, deliveries, [], marks)
 
-    replace(DurableSession, "take_over", take_over)
+    replace(moving, "take_over", take_over)
 
 
 @mutant("a session that can go nowhere else is refused by one that is to leave", seeds=0, scenario="moves")

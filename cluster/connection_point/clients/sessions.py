@@ -140,7 +140,7 @@ class SessionFactory:
                 now_us=self._clock.time_us,
                 decompresses=True,
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
-                positions=None if session.durable is None else (session.durable.upto, session.durable.sent),
+                positions=None if session.durable is None else (session.durable.upto, session.durable.progress.sent),
                 lineage=self._membership.lineage,
                 receives=session.permission.receives if holds_backlog(session.client_id) else "all",
             ),

@@ -20,6 +20,7 @@ from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
+from cluster.connection_point.durable import deduplication
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermark
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
@@ -173,7 +174,7 @@ class NotificationIntake:
         if session.queue.frozen:
             return chunk.select(np.arange(0)), []  # the session's next home receives them too
         if session.queue.marks is not None:
-            new = session.as_durable.deduplicate(chunk, shared_numbers(session))
+            new = deduplication.deduplicate(session.as_durable, chunk, shared_numbers(session))
             if session.subscriptions.shared_any:
                 new = self._groups.deduplicate(session, new, None)
             return new, runs if len(new) < len(chunk) else []
@@ -195,7 +196,7 @@ class NotificationIntake:
             chunk = session.guard.admitted(chunk)
         if session.durable is not None and chunk.run:
             self._save_watermarks(chunk)  # even if nothing is queued: a rule often consumes a reading silently
-            session.durable.received_from(map(_publisher, chunk.runs))
+            deduplication.received_from(session.durable, map(_publisher, chunk.runs))
         elif session.rule_subscriptions:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
         if is_addressed and len(chunk):

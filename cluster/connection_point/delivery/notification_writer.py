@@ -184,7 +184,7 @@ class NotificationWriter:
                     self._out.write(session, batch.frame())
             for drops in durable.take_drops():
                 self._out.write(session, drops)
-        dropped, dead = durable.take_counts()
+        dropped, dead = durable.losses.take_counts()
         if dropped or dead:
             session.traffic.durable_dropped += dropped + dead
             self._counters["dropped"] += dropped

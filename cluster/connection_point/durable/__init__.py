@@ -4,7 +4,7 @@ A session belongs to one connection point, its *home*, and is stored in the file
 
     position           a notification's sequence number in the session; it starts at 1 and never changes
     unsettled          not yet acknowledged or removed; kept in memory and on disk, and resent on the next connection
-    in flight    unsettled and sent on the current connection; limited by the client's window and in bytes
+    in flight          unsettled and sent on the current connection; limited by the client's window and in bytes
 
 The guarantees follow from the order of disk writes:
 
@@ -22,16 +22,19 @@ Each file uses only those above it:
 
     entries            a notification's representation in the queue, on disk and in a frame
     queue              the unsettled notifications, and the settled positions
-    reservations       positions reserved for a new subscription's valid publications
     delivery_progress  the send order, the notifications in flight, and delivery counts
     losses             removed notifications that the client has not been notified of
     settlement         acknowledgements, dead letters, the quota and closed subscriptions
+    reservations       positions reserved for a new subscription's retained publications
     paused_queue       the notifications of subscriptions that the client has set aside
-    unread             moves notifications between the queue and the shelf
+    unread             moves notifications between the queue and the paused queue
     marks              deduplication for a session that has moved to another home
     recent_publishers  the publishers whose marks a session takes along when it moves
     state              the serialised session state
-    session            `DurableSession`, the facade over the files above
+    session            `DurableSession`, which owns the parts above
+    restoring          rebuilds a session from disk
+    deduplication      updates and stores a session's marks and recent publishers
+    moving             exports a session, and imports it at another home
     resident_sessions  the durable sessions of one connection point
     deadlines          which of them to check for expiry in each second
     durable_sessions   their lifecycle: create, restore, attach, detach, end

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from cluster.connection_point.clients.sweep import Sweep
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable import DurableSession, deduplication
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.users.gate import Gate
@@ -49,7 +49,7 @@ class Deadlines:
     def expire_marks(self, now_ms: int) -> None:
         """Delete expired deduplication state. Must not be called during a recovery or a migration."""
         for session in self:
-            session.expire_marks(now_ms, self._resident_sessions.publisher_away_ms)
+            deduplication.expire_marks(session, now_ms, self._resident_sessions.publisher_away_ms)
 
     def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
         """Return the disconnected sessions that have expired or whose user was removed.

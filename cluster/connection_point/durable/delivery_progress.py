@@ -214,20 +214,13 @@ class DeliveryProgress:
         """Schedule the retry of a refused notification. The first retry is immediate."""
         deliveries = self.deliveries[position]
         if deliveries <= 1:
-            self._retry(position)
+            self.retry(position)
         else:
             backoff_ms = RETRY_MS << min(deliveries - 2, 32)
             self.delayed = self.delayed or {}
             self.delayed[position] = now_ms + min(backoff_ms, RETRY_MS_MAX)
 
-    def retry_due(self, now_ms: int) -> bool:
-        """Retry the refused notifications whose delay is over; return whether there were any."""
-        due = [position for position, due_ms in self.delayed.items() if due_ms <= now_ms]
-        for position in due:
-            self._retry(position)
-        return bool(due)
-
-    def _retry(self, position: int) -> None:
+    def retry(self, position: int) -> None:
         self._free(position)
         self._refused = self._refused or []
         self._refused.append(position)

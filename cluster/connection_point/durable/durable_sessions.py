@@ -186,7 +186,7 @@ class DurableSessions:
             return
         durable = session.as_durable
         self._changes.update_groups(session)
-        if durable.is_open and session.subscriptions.in_force:
+        if durable.progress.is_open and session.subscriptions.in_force:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
             self._sessions.welcome(session, *greeting)
@@ -227,7 +227,7 @@ class DurableSessions:
         self._unregistered.pop(durable.number, None)
         del self._table.sessions[durable.number]
         self._table.touched.pop(durable.number, None)
-        for initial in durable.serving.values():
+        for initial in durable.reservations.serving.values():
             self._retained.searches.forget(durable.number, initial)
         self._replays.forget(session)
         self._rule_runner.forget(session)
@@ -257,13 +257,13 @@ class DurableSessions:
         now_ms = self._clock.now_ms
         # An MQTT client acknowledges each message by itself, where the SDK sends batches.
         if not (
-            durable.reject(frame.rejected)
+            durable.settlement.reject(frame.rejected)
             and durable.acknowledge(acknowledged, can_wait=session.publications.is_mqtt)
-            and durable.count_handed(handed)
-            and durable.refuse(refused, now_ms)
+            and durable.settlement.count_handed(handed)
+            and durable.settlement.refuse(refused, durable.redelivered_for, now_ms)
         ):
             raise Refusal("malformed", "Settle names a position that was never sent")
-        if durable.has_delayed:
+        if durable.progress.delayed:
             self._retrying[durable.number] = durable
         session.stalled_ms = None
         self._table.touched[durable.number] = session
@@ -280,7 +280,7 @@ class DurableSessions:
         if len(frame.numbers) % 4 or len(frame.kept) % 8:
             raise Refusal("malformed", "the columns of SetAside are not of uint32 and uint64")
         numbers = columns.unpack(columns.UINT32, frame.numbers)
-        if any(number in durable.serving for number in numbers):
+        if any(number in durable.reservations.serving for number in numbers):
             reason = "one of the subscriptions is still being given what is valid"
             self._out.write(session, frames.Refused(frame.request, "serving", reason, None, None))
             return 0
@@ -311,8 +311,8 @@ class DurableSessions:
     def tick(self) -> None:
         self._journal.tick()
         for number, durable in list(self._retrying.items()):
-            durable.retry_due(self._clock.now_ms)
-            if not durable.has_delayed:
+            durable.settlement.retry_due(self._clock.now_ms)
+            if not durable.progress.delayed:
                 del self._retrying[number]
         for number, session in list(self._table.stalled.items()):
             # A waiting write stalls these clients' windows, so they must not be disconnected as slow consumers.

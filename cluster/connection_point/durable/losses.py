@@ -44,6 +44,11 @@ class Losses:
         if sent:
             self._positions.setdefault(reason, []).append(entry.position)
 
+    @property
+    def has_gap(self) -> bool:
+        """Whether a damaged file may have lost a part of the session, and the client does not know yet."""
+        return DAMAGED in self.unreported
+
     def _prepare(self) -> None:
         self.unreported, self._positions = self.unreported or {}, self._positions or {}
 

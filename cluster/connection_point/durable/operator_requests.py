@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from cluster.config.sinks import SESSION_VARIABLE, sink_of
+from cluster.connection_point.delivery.guard import fingerprint
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
@@ -77,9 +78,14 @@ def _queue_again(session: Session, letter: Letter) -> str:
         return "unsubscribed"
     if not permission.unrestricted_receive and not permission.admits(payload):
         return "not_permitted"
+    if not durable.queue.half_empty:
+        return "queue_full"  # a resent notification must not evict others
     run, packed = (letter.publisher, letter.instance, letter.time_us), columns.pack(columns.UINT32, numbers)
     entry = OwedNotification(0, run, letter.sequence, packed, payload, False, facts=letter.rule_facts)
-    return "resent" if durable.resend(entry) else "queue_full"
+    entry.told_under = fingerprint(durable.receives or "") if entry.facts else b""
+    durable.progress.growing().append(durable.queue.push(entry).position)
+    durable.save()
+    return "resent"
 
 
 def _end_sink_sessions(

@@ -13,10 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import islice
 
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
+from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.store import Key
 from cluster.helpers.empty import NO_DICT, NO_LIST
@@ -25,6 +28,11 @@ from cluster.wire import columns
 
 RESERVED = 1 << 32
 """The number of queue positions reserved for a new subscription's retained publications: more than can exist."""
+AHEAD = 512
+"""How many retained publications may be queued ahead of sending, even if the queue is over half full.
+
+This applies only while the client is connected.
+"""
 
 Placed = tuple[int, int, int, Key | None]
 """A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
@@ -47,10 +55,12 @@ class ReservedPlace:
 class Reservations:
     """The ranges of positions that one session's queue reserves for new subscriptions' retained publications."""
 
-    __slots__ = ("_places", "_queue", "closed", "initials", "serving")
+    __slots__ = ("_places", "_progress", "_queue", "_settlement", "closed", "initials", "serving")
 
-    def __init__(self, queue: UnsettledQueue) -> None:
+    def __init__(self, queue: UnsettledQueue, progress: DeliveryProgress, settlement: Settlement) -> None:
         self._queue = queue
+        self._progress = progress
+        self._settlement = settlement
         self.serving: dict[int, Initial] = {}
         """The subscriptions, by number, that are still receiving their retained publications."""
         self.initials: dict[int, Initial] = {}
@@ -88,14 +98,28 @@ class Reservations:
         self._places = self._places or {}
         self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
         self.serving[number] = self.initials[number] = initial
+        self._settlement.changed()
 
-    def give(self, number: int, publications: Iterable[RetainedPublication], *, blocks: bool) -> list[int]:
-        """Queue retained publications at the positions reserved for the subscription, and return those positions.
+    def has_space(self, number: int) -> bool:
+        """Return whether more retained publications may be queued for a subscription.
 
-        The caller must sort the queue if it already has later entries.
+        They may fill half of the quota. For a connected client they may exceed that, up to AHEAD unsent ones at a time,
+        because the client receives no live notification until it has them all.
         """
+        first = self.first
+        if self._progress.window and first is not None and number == first[0]:
+            last, entries = first[1].last, self._queue.entries
+            ahead = islice(self._progress.ready, AHEAD)
+            if sum(1 for position in ahead if position <= last and position in entries) < AHEAD:
+                return True
+        return self._queue.half_empty
+
+    def fill(self, number: int, publications: Iterable[RetainedPublication]) -> None:
+        """Queue retained publications at the positions reserved for the subscription."""
+        last_queued = next(reversed(self._queue.entries), 0)
         place = self._places[number]
         own = columns.pack(columns.UINT32, [number])
+        blocks = self._settlement.blocks(own)
         positions = []
         for one in publications:
             assert place.next <= place.last, f"subscription {number} is given more than {RESERVED}"
@@ -104,7 +128,14 @@ class Reservations:
             positions.append(place.next)
             place.next += 1
         self._queue.add_unstored(positions)
-        return positions
+        self._settlement.changed()
+        if positions and positions[0] < last_queued:
+            # Live notifications are already queued at later positions.
+            self._queue.sort()
+            self._progress.insert(positions)
+        else:
+            self._progress.growing().extend(positions)
+        self._settlement.trim()
 
     def close(self, number: int) -> None:
         """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""
@@ -117,6 +148,7 @@ class Reservations:
         self.closed.append(place.last)
         if place.next <= place.last:
             self._queue.settled.add_all(place.next, place.last)
+        self._settlement.changed()
 
     # Persistence ------------------------------------------------------------------------------------------------------
 
@@ -132,11 +164,8 @@ class Reservations:
         """Record that the closing of these reserved ranges, given by their last positions, is on disk."""
         self.closed = [last for last in self.closed if last not in closed] or NO_LIST
 
-    def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> bool:
-        """Restore the reservations of queue positions after a restart or migration.
-
-        Returns whether any reservation had to be closed because its subscription no longer exists.
-        """
+    def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> None:
+        """Restore the reservations after a restart or migration, and close those whose subscription is gone."""
         closed = []
         for number, following, last, upto in placed:
             held = subscriptions.get(number)
@@ -164,7 +193,6 @@ class Reservations:
                 resumed = self.initials[number] = Initial(number, subscriptions[number].normal_form)
                 resumed.end()
             resumed.resume(one[1:] for one in given if one[0] == number)
-        return bool(closed)
 
     def free_stretches(self) -> list[tuple[int, int]]:
         """Return the ranges of reserved positions that are still unused."""

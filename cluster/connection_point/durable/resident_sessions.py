@@ -9,7 +9,8 @@ from collections import Counter
 from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
-from cluster.connection_point.durable import DurableSession, SharedUsage
+from cluster.connection_point.durable import DurableSession, SharedUsage, deduplication
+from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
 from cluster.helpers.quota import may_take, with_reserve
@@ -62,7 +63,7 @@ class ResidentSessions:
     def restore(self, recovered: Recovered) -> list[DurableSession]:
         """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""
         for saved in recovered.sessions:
-            session = DurableSession.restored(saved, self.journal, self.usage, *self._limits())
+            session = restore_session(saved, self.journal, self.usage, *self._limits())
             if session.arriving is None:
                 self._add(session)
             else:
@@ -119,4 +120,4 @@ class ResidentSessions:
     def restart_mark_expiry(self) -> None:
         """Restart the expiry timer of migrated sessions' deduplication state, because a recovery begins."""
         for session in self._sessions.values():
-            session.restart_mark_expiry()
+            deduplication.restart_mark_expiry(session)

@@ -17,8 +17,9 @@ in flight is dropped, counted, and reported to the client.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, REJECTED, Losses, dead_letter
@@ -36,16 +37,25 @@ class Settlement:
     """
 
     __slots__ = (
-        "_changed", "_client_id", "_delivery_progress", "_journal", "_losses", "_queue", "max_deliver",
-        "reports_handed", "spared",
+        "_client_id",
+        "_journal",
+        "_losses",
+        "_progress",
+        "_queue",
+        "_subscriptions",
+        "changed",
+        "max_deliver",
+        "reports_handed",
+        "spared",
     )  # fmt: skip
 
     def __init__(
         self,
         client_id: str,
         max_deliver: int,
+        subscriptions: Mapping[int, HeldSubscription],
         queue: UnsettledQueue,
-        delivery_progress: DeliveryProgress,
+        progress: DeliveryProgress,
         losses: Losses,
         journal: Journal,
         changed: Callable[[], None],
@@ -57,26 +67,27 @@ class Settlement:
         """Whether the connected client reports which notifications it passes to its application."""
         self.spared = 0
         """Up to this many notifications are kept even if they exceed the quota."""
+        self._subscriptions = subscriptions
         self._queue = queue
-        self._delivery_progress = delivery_progress
+        self._progress = progress
         self._losses = losses
         self._journal = journal
-        self._changed = changed
+        self.changed = changed
 
     def end(self) -> None:
         """Drop the callback of a session that has ended, because it forms a reference cycle with the session."""
-        self._changed = lambda: None
+        self.changed = lambda: None
 
     def _settle(self, position: int) -> None:
         self._queue.remove(position)
-        self._delivery_progress.settled(position)
-        self._changed()
+        self._progress.settled(position)
+        self.changed()
 
     # Client frames ----------------------------------------------------------------------------------------------------
 
     def consume(self, position: int) -> bool:
         """Acknowledge all notifications up to this position. Return False if it was never sent."""
-        if position < 0 or not self._delivery_progress.may_have_sent(position):
+        if position < 0 or not self._progress.may_have_sent(position):
             return False
         entries = self._queue.entries
         while entries:
@@ -91,7 +102,7 @@ class Settlement:
 
         The caller must save the session.
         """
-        queue, progress = self._queue, self._delivery_progress
+        queue, progress = self._queue, self._progress
         for position in positions:
             if not progress.may_have_sent(position):
                 return False
@@ -100,17 +111,17 @@ class Settlement:
                 progress.settled(position)
         return True
 
-    def handed(self, positions: Iterable[int]) -> bool:
+    def count_handed(self, positions: Iterable[int]) -> bool:
         """Increment the delivery count of the notifications at these queue positions.
 
         The client has reported that it passed them to its application. Returns False if a position was never sent.
         """
         for position in positions:
-            if not self._delivery_progress.may_have_sent(position):
+            if not self._progress.may_have_sent(position):
                 return False
             if position in self._queue.entries:
-                self._delivery_progress.count(position)
-                self._changed()
+                self._progress.count(position)
+                self.changed()
         return True
 
     def refuse(self, positions: Iterable[int], held: Container[int], now_ms: int) -> bool:
@@ -118,7 +129,7 @@ class Settlement:
 
         Returns False if one of the queue positions was never sent.
         """
-        progress = self._delivery_progress
+        progress = self._progress
         for position in positions:
             if not progress.may_have_sent(position):
                 return False
@@ -131,13 +142,19 @@ class Settlement:
                 self._narrow_to(self._queue.entries[position], held)  # `keep` skipped it while it was in flight
             if position in self._queue.entries:
                 progress.refuse(position, now_ms)
-                self._changed()
+                self.changed()
         return True
+
+    def retry_due(self, now_ms: int) -> None:
+        """Retry the refused notifications whose delay is over."""
+        for position in [position for position, due_ms in self._progress.delayed.items() if due_ms <= now_ms]:
+            self._progress.retry(position)
+            self.changed()
 
     def reject(self, rejections: Iterable[tuple[int, str]]) -> bool:
         """Make dead letters of these (position, reason) pairs. Return False if a position was never sent."""
         for position, error in rejections:
-            if not self._delivery_progress.may_have_sent(position):
+            if not self._progress.may_have_sent(position):
                 return False
             if position in self._queue.entries:
                 self._remove(self._queue.entries[position], REJECTED, error[:REASON_BYTES])
@@ -145,7 +162,7 @@ class Settlement:
 
     def detach(self) -> None:
         """End the connection, and treat all notifications in flight as unacknowledged."""
-        progress = self._delivery_progress
+        progress = self._progress
         stopped_at = min(progress.flight.keys() - progress.delayed.keys(), default=None)
         if stopped_at is not None and not self.reports_handed:
             progress.count(stopped_at)
@@ -153,7 +170,7 @@ class Settlement:
 
     def unacknowledged(self, positions: Iterable[int]) -> None:
         """Flag these positions for redelivery, and dead-letter those that were delivered `max_deliver` times."""
-        progress = self._delivery_progress
+        progress = self._progress
         for position in positions:
             progress.flag(position)
             if progress.deliveries[position] >= self.max_deliver:
@@ -161,16 +178,26 @@ class Settlement:
 
     # Quota ------------------------------------------------------------------------------------------------------------
 
+    def blocks(self, numbers: bytes) -> bool:
+        """Return whether the client is connected and one of these subscriptions has the block policy."""
+        if not self._progress.window:
+            return False
+        for number in columns.unpack(columns.UINT32, numbers):
+            subscription = self._subscriptions.get(number)
+            if subscription is not None and subscription.policy.startswith("block"):
+                return True
+        return False
+
     def trim(self) -> None:
         """Drop the oldest droppable notifications until the session is within its quota."""
         queue = self._queue
         if not queue.over or len(queue) <= self.spared:
             return
-        if not self._delivery_progress.window:
+        if not self._progress.window:
             while queue.entries and queue.over:
                 self._remove(next(iter(queue.entries.values())), QUOTA)
             return
-        ready = self._delivery_progress.ready
+        ready = self._progress.ready
         while ready and queue.over:
             entry = queue.entries.get(ready[0])
             if entry is not None:
@@ -181,16 +208,16 @@ class Settlement:
 
     def _remove(self, entry: OwedNotification, reason: str, error: str = "") -> None:
         if reason != QUOTA:
-            deliveries = max(1, self._delivery_progress.deliveries.get(entry.position, 0))
+            deliveries = max(1, self._progress.deliveries.get(entry.position, 0))
             self._journal.write(DeadLetter(dead_letter(self._client_id, entry, deliveries, reason, error)))
-        self._losses.removed(entry, reason, sent=self._delivery_progress.had(entry.position))
+        self._losses.removed(entry, reason, sent=self._progress.had(entry.position))
         self._settle(entry.position)
 
     # Closed subscriptions ---------------------------------------------------------------------------------------------
 
     def unacknowledged_subscriptions(self) -> set[int]:
         """Return the numbers of the subscriptions that have a notification in flight or due for redelivery."""
-        progress, entries = self._delivery_progress, self._queue.entries
+        progress, entries = self._progress, self._queue.entries
         sent = progress.flight.keys() | progress.deliveries.keys()
         return set(columns.unpack(columns.UINT32, b"".join(entries[position].numbers for position in sent)))
 
@@ -200,7 +227,7 @@ class Settlement:
         Args:
             keeps_redeliveries: Also keep the notifications that were sent on an earlier connection.
         """
-        progress = self._delivery_progress
+        progress = self._progress
         for entry in list(self._queue.entries.values()):
             is_with_client = entry.position in progress.flight and entry.position not in progress.delayed
             if is_with_client or (keeps_redeliveries and entry.position in progress.deliveries):
@@ -230,6 +257,6 @@ class Settlement:
         if numbers:
             self._queue.narrow(entry, numbers)
             return
-        if entry.position in self._delivery_progress.deliveries:
+        if entry.position in self._progress.deliveries:
             self._losses.unwanted(entry.position)
         self._settle(entry.position)

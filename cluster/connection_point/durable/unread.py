@@ -6,7 +6,7 @@ subscription again, they are appended to the queue.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import replace
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
@@ -26,24 +26,21 @@ class UnreadSubscriptions:
         self,
         shelf: PausedQueue,
         queue: UnsettledQueue,
-        delivery_progress: DeliveryProgress,
+        progress: DeliveryProgress,
         settlement: Settlement,
         losses: Losses,
     ) -> None:
         self._shelf = shelf
         self._queue = queue
-        self._delivery_progress = delivery_progress
+        self._progress = progress
         self._settlement = settlement
         self._losses = losses
         self.has_set_aside = False
         """Whether the client has ever paused (set aside) a subscription."""
 
-    def set_aside(self, wanted: set[int], kept: Collection[int], blocks: Callable[[bytes], bool]) -> int:
-        """Pause the `wanted` subscriptions and resume all others; see `DurableSession.set_aside`.
-
-        `blocks` returns whether a notification for these packed subscription numbers blocks its publisher.
-        """
-        moved = self._take_back(self._shelf.numbers - wanted, blocks)
+    def set_aside(self, wanted: set[int], kept: Collection[int]) -> int:
+        """Pause the `wanted` subscriptions and resume all others; see `DurableSession.set_aside`."""
+        moved = self._take_back(self._shelf.numbers - wanted)
         newly = wanted - self._shelf.numbers
         if newly:
             self.has_set_aside = True
@@ -51,7 +48,7 @@ class UnreadSubscriptions:
             for entry in list(self._queue.entries.values()):
                 read, aside = self._shelf.split(entry.numbers)
                 if aside and entry.position not in kept:
-                    self._shelf.put(entry, aside, again=self._delivery_progress.had(entry.position))
+                    self._shelf.put(entry, aside, again=self._progress.had(entry.position))
                     self._settlement.narrow(entry, read)
                     moved += 1
         return moved
@@ -66,16 +63,16 @@ class UnreadSubscriptions:
     def _lose(self, entry: OwedNotification) -> None:
         self._losses.removed(entry, QUOTA, sent=False)
 
-    def _take_back(self, numbers: Collection[int], blocks: Callable[[bytes], bool]) -> int:
+    def _take_back(self, numbers: Collection[int]) -> int:
         """Move the notifications of these paused subscriptions back to the queue, and return their number."""
         if not numbers:
             return 0
         back = self._shelf.take_out(numbers)
         for one, own, again in back:
-            entry = self._queue.push(replace(one, numbers=own, blocks=blocks(own)))
-            self._delivery_progress.growing().append(entry.position)
+            entry = self._queue.push(replace(one, numbers=own, blocks=self._settlement.blocks(own)))
+            self._progress.growing().append(entry.position)
             if again:
-                self._delivery_progress.flag(entry.position)
+                self._progress.flag(entry.position)
         return len(back)
 
     def remove_duplicates(self) -> None:

@@ -23,7 +23,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.shared_groups import shared_numbers
-from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification
+from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification, moving
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -195,7 +195,7 @@ class SessionReceiver:
         durable = self._resident_sessions.arrive(number, client_id)
         durable.context.update(message.context)
         subscriptions = {own: HeldSubscription(text, policy, form) for own, text, policy, form in message.subscriptions}
-        durable.arrive(message.after, sender, message.handover, subscriptions)
+        moving.arrive(durable, message.after, sender, message.handover, subscriptions)
         key = client_key(self._membership.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
         session = self._durable_sessions.detached(durable, access_point)
@@ -233,7 +233,9 @@ class SessionReceiver:
         session, durable = arrival.session, arrival.session.as_durable
         arrival.finishing, session.awaits_socket = True, message.brings_socket
         entries, shared, given = _entries_decoder.decode(message.entries), shared_numbers(session), set(message.given)
-        durable.take_over(message.state, message.deliveries, entries, message.marks, shared=shared, given=given or ())
+        moving.take_over(
+            durable, message.state, message.deliveries, entries, message.marks, shared=shared, given=given or ()
+        )
         if message.away_ms is not None and self._clock.now_ms:
             durable.detached_ms = self._clock.now_ms - message.away_ms
         self._replays.take_over(session, message.replays)
@@ -249,7 +251,7 @@ class SessionReceiver:
         self._durable_sessions.deadlines.watch(durable)
         self._table.touched[durable.number] = self._table.sessions[durable.number]
         if not self._membership.recovering:
-            for initial in durable.serving.values():
+            for initial in durable.reservations.serving.values():
                 if not initial.asking:
                     self._retained.searches.ask(durable.number, initial)  # the matchers already have the subscription
         durable.is_known_here = False

@@ -29,6 +29,7 @@ import msgspec
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.durable import deduplication, moving
 from cluster.connection_point.durable.recent_publishers import MarksByDigest
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease, is_subscribing
@@ -154,7 +155,7 @@ class SessionSender:
         sessions = [hand.session.as_durable for hand in self._hands.values()]
         marks = MarksByDigest(self._watermarks, [one.publishers for one in sessions if one.marks is None])
         for durable in sessions:
-            durable.keep_marks(marks.of(durable.publishers))
+            deduplication.keep_marks(durable, marks.of(durable.publishers))
 
     def move(self, session: Session, receiver: int) -> None:
         """Add a session to a batch that is not frozen."""
@@ -225,9 +226,8 @@ class SessionSender:
         hand.held, hand.retry_ms = False, None
         login = hand.session.guest
         guest = None if login is None else (login.role, login.source, login.terms)
-        message = PrepareMove(
-            hand.handover, durable.client_id, self.frozen, durable.after(), subscriptions, dict(durable.context), guest
-        )
+        after, context = moving.position_after_move(durable), dict(durable.context)
+        message = PrepareMove(hand.handover, durable.client_id, self.frozen, after, subscriptions, context, guest)
         self._channel.send(hand.receiver, message)
 
     def _hand(self, hand: DepartingSession) -> None:
@@ -249,7 +249,7 @@ class SessionSender:
             bye = Bye(code, "the durable session moves to another connection point", address)
             self._connections.refuse(self._table.connections[hand.session.connection], bye)
         durable = hand.session.as_durable
-        state, deliveries, entries = durable.handed()
+        state, deliveries, entries = moving.export(durable)
         assert durable.marks is not None, "a session is handed over before it is frozen"
         marks = MarksByDigest(durable.marks, [durable.publishers]).of(durable.publishers)
         encoded, rule_states, replays = (
@@ -351,7 +351,7 @@ class SessionSender:
             if (connection := self._mqtt_connection(hand.session)) is not None:
                 self._release.suspend(connection)
             assert hand.receiver is not None, "held by nobody"
-            hand.session.as_durable.freeze(hand.receiver)
+            moving.freeze(hand.session.as_durable, hand.receiver)
         self._journal.then(partial(self._freeze, list(self._hands.values())))
 
     def _may_freeze(self, hand: DepartingSession) -> bool:

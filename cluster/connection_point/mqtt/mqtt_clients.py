@@ -240,7 +240,9 @@ class MqttEndpoint(SocketEndpoint):
         if durable is None or (begun := self._protocol.encode_single(position, payload, numbers)) is None:
             return False
         owner, (data, packet_id, sent) = self._owner, begun
-        durable.begin_exchange(packet_id, sent)
+        assert durable.mqtt is not None, "not an MQTT session"
+        durable.mqtt.sent[packet_id] = sent
+        durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
         owner.system_topics.bytes_sent += len(data)
         owner.out.append(tuple.__new__(SendClient, (self._number, data)))
         return True

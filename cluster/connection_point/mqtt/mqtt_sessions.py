@@ -106,17 +106,19 @@ class MqttSessions:
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Send the packet identifiers in use to an MQTT client's new connection."""
-        state = durable.mqtt or (MqttState() if durable.has_gap else None)
+        state = durable.mqtt or (MqttState() if durable.losses.has_gap else None)
         if state is None or session.connection is None:
             return
         if not self._table.connections[session.connection].is_mqtt:
-            durable.discard_closed()  # an SDK client may reuse their numbers
+            if state.closed:  # an SDK client may reuse the numbers of these subscriptions
+                state.closed = {}
+                durable.settlement.only(durable.subscriptions)
+                durable.save()
             return
-        gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
+        gone = sorted({one.position for one in state.sent.values() if one.position not in durable.queue.entries})
         has_expired = session.ends_with_connection
-        self._out.write(
-            session, KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed, durable.has_gap)
-        )
+        frame = KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed, durable.losses.has_gap)
+        self._out.write(session, frame)
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""
@@ -155,7 +157,12 @@ class MqttSessions:
 
     def settle_single(self, durable: DurableSession, packet_id: int, position: int) -> None:
         """Apply a PUBACK, as its Settle and KeepIdentifiers frames do."""
-        durable.end_exchange(packet_id, position)
+        assert durable.mqtt is not None, "not an MQTT session"
+        was_sent = durable.settlement.acknowledge((position,))
+        assert was_sent, f"{durable.client_id} has an exchange for position {position}, which was never sent"
+        durable.mqtt.sent.pop(packet_id, None)
+        durable.mqtt.sent = durable.mqtt.sent or {}  # frees the hash table
+        durable.journal.changed(durable, can_wait=durable.progress.is_half_free)
         session = self._table.sessions[durable.number]
         session.stalled_ms = None
         if durable.unsettled or session.subscriptions.serving or session.subscriptions.replays:

@@ -13,7 +13,7 @@ from itertools import islice
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable import DurableSession, deduplication
 from cluster.connection_point.journal import Journal, SaveWatermark
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
@@ -127,13 +127,13 @@ class InitialDelivery:
             is_served = self._queue_some(session, durable, initial)
             while (
                 not is_served
-                and durable.accepts_retained(initial.number)
+                and durable.reservations.has_space(initial.number)
                 and self._retained.searches.ask_more(number, initial)
             ):
                 is_served = self._queue_some(session, durable, initial)
             if is_served:
                 self._retained.searches.forget(number, initial)
-                durable.served(initial.number)
+                durable.reservations.close(initial.number)
                 if initial.number in session.rule_subscriptions:
                     self._rule_runner.take_retained(session, initial.number, [], last=True)
                 if not initial.prune(self._came(session)):
@@ -141,24 +141,24 @@ class InitialDelivery:
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained publications; return whether the subscription now has all of them."""
-        while not initial.over and durable.accepts_retained(initial.number):
+        while not initial.over and durable.reservations.has_space(initial.number):
             given, passed = self._take(session, initial, PIECE)
             if not given and not passed:
                 break
             for key in self._note_settled((*given, *passed)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(SaveWatermark(*key, self._watermarks.upto(key)))
-            durable.received_from(one.publisher for one in (*given, *passed) if not one.is_final)
+            deduplication.received_from(durable, (one.publisher for one in (*given, *passed) if not one.is_final))
             for one in (*given, *passed):
                 if one.settled and not one.is_final:
-                    durable.mark((one.publisher, one.instance), one.sequence)
+                    deduplication.mark(durable, (one.publisher, one.instance), one.sequence)
             given = addressed_retained(session, initial.number, given)
             if session.guard is not None:
                 given = session.guard.admitted_retained(given)
             if initial.number in session.rule_subscriptions:
                 self._rule_runner.take_retained(session, initial.number, given, last=False)
                 given = []
-            durable.give(initial.number, given)
+            durable.reservations.fill(initial.number, given)
             self._counters["valid_given"] += len(given)
         return initial.over
 

@@ -246,7 +246,7 @@ class SubscriptionIntake:
         if session.durable is None:
             session.outbox.set_policy(frame.number, policy)
         if wants_retained and session.durable is not None:
-            session.durable.serve(frame.number, Initial(frame.number, normal_form))
+            session.durable.reservations.open(frame.number, Initial(frame.number, normal_form))
         elif wants_retained:
             initial = Initial(frame.number, normal_form)
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial

@@ -106,7 +106,7 @@ MUTANTS = {
     "sequences-not-restored": around(
         ".durable.durable_sessions.DurableSessions.restore", lambda old, self, found: old(self, found._replace(took=[]))
     ),
-    "taken-by-both-homes": around(".durable.DurableSession.take_over", lambda old, *given, **_: old(*given[:-1], [])),
+    "taken-by-both-homes": around(".durable.moving.take_over", lambda old, *given, **_: old(*given[:-1], [])),
     "marks-end-early": returns(".durable.marks.SessionMarks.over", value=True),
     "arrival-counts-as-seen": after("client.core.positions.Positions.arrived", lambda self, at: self.hand(at)),
     "stale-acknowledgement": around(".publishing.publication_intake.PublicationIntake.end", _stale_acknowledgement),

@@ -134,7 +134,11 @@ class Traffic:
         while not change.done():
             await asyncio.sleep(0.004)
             for peer, parts in self.run.network.parts().items():
-                if any(one.upto is not None for session in parts.resident_sessions for one in session.serving.values()):
+                if any(
+                    one.upto is not None
+                    for session in parts.resident_sessions
+                    for one in session.reservations.serving.values()
+                ):
                     self.run.faults.crash(peer)
                     return
 

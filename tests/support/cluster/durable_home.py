@@ -9,6 +9,7 @@ import msgpack
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable import DurableSession, HeldSubscription, SharedUsage
+from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.journal import Journal
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import columns
@@ -68,7 +69,7 @@ class Home:
         self.disk.crash()
         self.journal, self.room = Journal(), SharedUsage()
         (saved,) = self.disk.read().sessions
-        self.session = DurableSession.restored(saved, self.journal, self.room, self.config, self.flow, 4096)
+        self.session = restore_session(saved, self.journal, self.room, self.config, self.flow, 4096)
 
     def attach(self, window: int = 10) -> None:
         self.session.attach(window, 1)

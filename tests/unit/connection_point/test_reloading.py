@@ -7,7 +7,7 @@ import pytest
 
 from cluster.config import config_from
 from cluster.config.changes import LIVE_LIMITS
-from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.durable import deduplication
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated
@@ -118,7 +118,7 @@ class Site:
         await self.reload()
         ages_ms = []
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(DurableSession, "expire_marks", lambda _, now_ms, age_ms: ages_ms.append(age_ms))
+            patch.setattr(deduplication, "expire_marks", lambda _, now_ms, age_ms: ages_ms.append(age_ms))
             self.parts.durable_sessions.deadlines.select(0)
             self.parts.durable_sessions.deadlines.expire_marks(0)
         return ages_ms == [1000]

@@ -320,7 +320,7 @@ class Divisions:
         division.stage, subscription.is_dividing = "handing", True
         division.cut = replace(
             division.cut,
-            part=replace(part, position=durable.after() - RESERVED - 1),
+            part=replace(part, position=durable.queue.next - 1),
             session=_encode(state),
             marks=[(*origin, upto) for origin, upto in marks.items() if upto],
             running_rule=self._rule_runner.divide(subscription, part.buckets, _numbers_ahead(part)),

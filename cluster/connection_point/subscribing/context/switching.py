@@ -357,7 +357,7 @@ class ContextSwitching:
         if number in subscriptions.initials:
             initial.resume(subscriptions.initials[number].given())
         if session.durable is not None:
-            session.durable.serve(number, initial)
+            session.durable.reservations.open(number, initial)
         else:
             subscriptions.serving[number] = subscriptions.initials[number] = initial
             # send before Done, so that the SDK's `caught_up` waits

@@ -7,6 +7,7 @@ from itertools import chain, repeat
 import pytest
 
 from cluster.config import Config
+from cluster.connection_point.durable import moving
 from cluster.messages import (
     COORDINATOR_PEER,
     DurableEnded,
@@ -165,7 +166,7 @@ def with_a_frozen_session() -> Bench:
     before.close(connection)
     session = before.machine.parts.resident_sessions.find("lab")
     assert session is not None
-    session.freeze(OTHER)
+    moving.freeze(session, OTHER)
     before.drain()
     before.sync()
     return before.again()

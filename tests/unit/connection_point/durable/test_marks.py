@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.config import Config, Durable
-from cluster.connection_point.durable import DurableSession, HeldSubscription
+from cluster.connection_point.durable import DurableSession, HeldSubscription, deduplication, moving
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import SavedSession
 from cluster.testing.session_disk import SessionDisk
@@ -24,9 +24,15 @@ class Moved:
         self.disk = SessionDisk()
         self.homes = ResidentSessions(Config(durable=DURABLE))
         session = self.homes.arrive(NUMBER, "lab")
-        session.arrive(former.session.after(), 1, 1, {0: HeldSubscription("a > 1", "block", b"normal")})
+        moving.arrive(
+            session,
+            moving.position_after_move(former.session),
+            1,
+            1,
+            {0: HeldSubscription("a > 1", "block", b"normal")},
+        )
         self.sync()
-        session.take_over(*former.session.handed(), [("p", 3, 5)])
+        moving.take_over(session, *moving.export(former.session), [("p", 3, 5)])
         self.homes.take_over(session)
         self.sync()
 
@@ -55,7 +61,7 @@ class Moved:
 
     def pass_time(self, *moments_s: float) -> None:
         for moment in moments_s:
-            self.session.expire_marks(round(1000 * moment), 1000 * AWAY_S)
+            deduplication.expire_marks(self.session, round(1000 * moment), 1000 * AWAY_S)
         self.sync()
 
     @property
@@ -68,7 +74,7 @@ class Moved:
 def test_what_the_former_home_had_is_not_taken_again() -> None:
     moved = Moved()
     assert moved.remembers
-    assert len(moved.session.deduplicate(chunk(4, 3))) == 1
+    assert len(deduplication.deduplicate(moved.session, chunk(4, 3))) == 1
     moved.sync()
     assert moved.saved.marks == [("p", 3, 6)]
 
@@ -77,11 +83,11 @@ def test_marks_end_when_the_time_is_over_and_their_rows_with_them() -> None:
     moved = Moved()
     moved.pass_time(1, 1 + AWAY_S)
     assert moved.remembers
-    moved.session.deduplicate(chunk(6, 1))
+    deduplication.deduplicate(moved.session, chunk(6, 1))
     moved.pass_time(1.001 + AWAY_S)
     assert not moved.remembers
     assert moved.session.marks is None, "it goes by what the connection point remembers"
-    assert not moved.session.mark(("p", 3), 99)
+    assert not deduplication.mark(moved.session, ("p", 3), 99)
     moved.sync()
     moved.restart()
     assert not moved.remembers
@@ -105,15 +111,15 @@ def test_a_new_incarnation_restarts_the_expiry_of_watermarks() -> None:
     moved.restart()
     moved.pass_time(5 + AWAY_S, 5 + 2 * AWAY_S)
     assert moved.remembers
-    assert not moved.session.mark(("p", 3), 5)
+    assert not deduplication.mark(moved.session, ("p", 3), 5)
     moved.pass_time(5.001 + 2 * AWAY_S)
     assert not moved.remembers
 
 
 def test_a_crash_before_that_is_on_disk_brings_them_back() -> None:
     moved = Moved()
-    moved.session.expire_marks(1000, 1000 * AWAY_S)
-    moved.session.expire_marks(1001 + 1000 * AWAY_S, 1000 * AWAY_S)
+    deduplication.expire_marks(moved.session, 1000, 1000 * AWAY_S)
+    deduplication.expire_marks(moved.session, 1001 + 1000 * AWAY_S, 1000 * AWAY_S)
     assert moved.session.marks is None
     moved.restart()
     assert moved.remembers
@@ -122,6 +128,6 @@ def test_a_crash_before_that_is_on_disk_brings_them_back() -> None:
 def test_a_session_that_is_about_to_move_again_keeps_them() -> None:
     moved = Moved()
     moved.pass_time(1)
-    moved.session.freeze(2)
+    moving.freeze(moved.session, 2)
     moved.pass_time(2 + AWAY_S)
     assert moved.remembers

@@ -32,7 +32,7 @@ def served(config: Durable = BIG, number: int = 0) -> tuple[Home, Initial]:
     home = Home(config)
     home.attach()
     initial = Initial(number, b"normal")
-    home.session.serve(number, initial)
+    home.session.reservations.open(number, initial)
     return home, initial
 
 
@@ -48,13 +48,13 @@ def sent(home: Home) -> list[tuple[int, int]]:
 def test_what_is_live_comes_behind_what_is_given() -> None:
     home, _ = served()
     home.session.push(chunk(8, 2))
-    home.session.give(0, valid(3, 5))
+    home.session.reservations.fill(0, valid(3, 5))
     assert sent(home) == []
     home.sync()
     assert sent(home) == [(3, GIVEN), (5, GIVEN)]
     home.session.check()
-    home.session.give(0, valid(6))
-    home.session.served(0)
+    home.session.reservations.fill(0, valid(6))
+    home.session.reservations.close(0)
     assert sent(home) == [], "not on disk"
     home.sync()
     assert sent(home) == [(6, GIVEN), (8, 0), (9, 0)]
@@ -67,14 +67,14 @@ def test_what_is_live_comes_behind_what_is_given() -> None:
 def test_two_are_served_one_behind_the_other() -> None:
     home, _ = served()
     home.session.push(chunk(20, 1))
-    home.session.serve(1, Initial(1, b"normal"))
+    home.session.reservations.open(1, Initial(1, b"normal"))
     home.session.push(chunk(21, 1))
-    home.session.give(1, valid(4))
-    home.session.served(1)
-    home.session.give(0, valid(3))
+    home.session.reservations.fill(1, valid(4))
+    home.session.reservations.close(1)
+    home.session.reservations.fill(0, valid(3))
     home.sync()
     assert sent(home) == [(3, GIVEN)]
-    home.session.served(0)
+    home.session.reservations.close(0)
     home.sync()
     assert sent(home) == [(20, 0), (4, GIVEN), (21, 0)]
     home.session.check()
@@ -84,13 +84,13 @@ def test_retained_delivery_resumes_where_it_was_after_a_crash() -> None:
     home, initial = served()
     initial.upto = (*P, 5)
     initial.resume([(*P, [5])])
-    home.session.give(0, valid(3) + valid(5, settled=False))
+    home.session.reservations.fill(0, valid(3) + valid(5, settled=False))
     home.session.push(chunk(8, 2))
     home.sync()
     assert sent(home) == [(3, GIVEN), (5, GIVEN)]
     home.crash()
     home.session.check()
-    again = home.session.serving[0]
+    again = home.session.reservations.serving[0]
     assert again.upto == (*P, 5)
     assert again.given() == [(*P, [5])]
     again.ask([0])
@@ -98,40 +98,40 @@ def test_retained_delivery_resumes_where_it_was_after_a_crash() -> None:
     given, passed = again.take(10, 1000)
     assert [one.sequence for one in given] == [6]
     assert [one.sequence for one in passed] == [8, 9], "these have come live"
-    home.session.give(0, given)
-    home.session.served(0)
+    home.session.reservations.fill(0, given)
+    home.session.reservations.close(0)
     home.attach()
     assert sent(home) == [(3, 3), (5, 3), (6, GIVEN), (8, 0), (9, 0)]
     # A publication delivered as valid is not delivered live again, even after a second restart.
     home.sync()
     home.crash()
-    assert not home.session.serving
-    assert len(admitted(chunk(5, 1), home.session.initials)) == 0
-    assert len(admitted(chunk(7, 1), home.session.initials)) == 1
+    assert not home.session.reservations.serving
+    assert len(admitted(chunk(5, 1), home.session.reservations.initials)) == 0
+    assert len(admitted(chunk(7, 1), home.session.reservations.initials)) == 1
 
 
 def test_one_that_is_closed_holds_nothing_up() -> None:
     home, _ = served(number=1)
-    home.session.give(1, valid(3))
+    home.session.reservations.fill(1, valid(3))
     home.session.push(chunk(8, 1))
     home.session.close(1)
     home.sync()
     assert sent(home) == [(3, GIVEN), (8, 0)]
-    assert not home.session.serving
+    assert not home.session.reservations.serving
     home.session.check()
 
 
 def test_how_much_is_given_at_once() -> None:
     home, _ = served(Durable(queue_messages=10))
     home.session.push(chunk(1000, 10))
-    assert home.session.accepts_retained(0), "what waits is live, and goes behind it"
-    home.session.give(0, valid(*range(1, 600)))
-    assert not home.session.accepts_retained(0), "enough waits to be sent before that"
+    assert home.session.reservations.has_space(0), "what waits is live, and goes behind it"
+    home.session.reservations.fill(0, valid(*range(1, 600)))
+    assert not home.session.reservations.has_space(0), "enough waits to be sent before that"
     home.session.detach(0)
     assert home.session.unsettled == 10, "nobody takes it, so the quota holds"
-    assert not home.session.accepts_retained(0)
+    assert not home.session.reservations.has_space(0)
     home.session.attach(100, 1)
-    assert home.session.accepts_retained(0)
+    assert home.session.reservations.has_space(0)
     home.session.check()
 
 
@@ -140,9 +140,9 @@ def test_publishers_wait_for_what_is_before_theirs() -> None:
     limit = home.flow.queue_messages
     position = home.session.push(chunk(10_000, limit))
     assert home.session.admits(position), "places that are free are no notifications"
-    home.session.give(0, valid(1))
+    home.session.reservations.fill(0, valid(1))
     assert not home.session.admits(position)
-    home.session.served(0)
+    home.session.reservations.close(0)
     home.sync()
     home.take()
     assert home.session.admits(position)

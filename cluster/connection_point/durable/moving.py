@@ -1,0 +1,136 @@
+"""The steps that move a durable session to another connection point. `migration/` decides when to take them.
+
+First the new home also registers the session's subscriptions, and queues their matches at much higher positions
+(`arrive`). Then the former home stops accepting notifications for the session (`freeze`) and sends its state
+(`export`). The new home merges both queues, and removes duplicates with the former home's watermarks (`take_over`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+import msgspec
+
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable.deduplication import mark
+from cluster.connection_point.durable.entries import (
+    StoredNotification,
+)
+from cluster.connection_point.durable.marks import SessionMarks
+from cluster.connection_point.durable.reservations import RESERVED
+from cluster.connection_point.durable.restoring import resume_retained
+from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.durable.state import decode_deliveries, decode_state
+from cluster.helpers.empty import NO_DICT
+from cluster.messages.handover import SharedMatch
+from cluster.wire import columns
+from cluster.wire.results import PUBLISHER_PREFIX
+
+SPARED = 250_000
+"""How many results a condition may queue, whatever its quota, between its arrival here and its runner's login.
+
+It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
+"""
+
+
+def position_after_move(session: DurableSession) -> int:
+    """Return the queue position at which the session will continue after a migration.
+
+    It is beyond any position that this queue will use.
+    """
+    return session.queue.next + RESERVED
+
+
+def arrive(
+    session: DurableSession, after: int, source: int, handover: int, subscriptions: dict[int, HeldSubscription]
+) -> None:
+    """Start queueing notifications for a session that is migrating to this connection point.
+
+    `source` is the slot of the connection point that it comes from, and `after` is the first queue position to use.
+    """
+    session.arriving = source, handover
+    session.marks = SessionMarks()
+    session.queue.next = after
+    session.queue.stored = after - 1
+    for number, held in subscriptions.items():
+        session.save_subscription(number, held)
+    session.save()
+
+
+def freeze(session: DurableSession, to: int) -> None:
+    """Start moving the session to the slot `to`. It stops accepting notifications once that is on disk."""
+    session.frozen_to = to
+    session.usage.carry(session.usage.held)
+    session.resume_all()
+    session.save()
+
+
+def export(session: DurableSession) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
+    """Export the session for migration, as (encoded state, encoded delivery counts, notifications).
+
+    The target connection point passes them to `take_over`.
+    """
+    assert not session.window, f"{session.client_id} is connected"
+    entries = [(entry.position, entry.to_store()) for entry in session.queue.entries.values()]
+    return (
+        msgspec.msgpack.encode(session.state(session.upto)),
+        msgspec.msgpack.encode(session.progress.deliveries),
+        entries,
+    )
+
+
+def take_over(
+    session: DurableSession,
+    encoded: bytes,
+    deliveries: bytes,
+    entries: Iterable[tuple[int, StoredNotification]],
+    marks: Iterable[tuple[str, int, int]],
+    *,
+    shared: Collection[int] = (),
+    given: Collection[SharedMatch] = (),
+) -> None:
+    """Complete a migration by importing the session's state and notifications from its previous connection point.
+
+    The imported notifications go before those that were queued here meanwhile. Duplicates are removed from the
+    latter. `SessionMarks` describes `shared` and `given`.
+    """
+    assert session.arriving is not None, f"{session.client_id} is at home"
+    state = decode_state(encoded)
+    session.arriving = None
+    session.settlement.spared = SPARED if session.client_id.startswith(PUBLISHER_PREFIX) else 0
+    session.instance, session.expires_s = state.instance, state.expires_s
+    session.settlement.max_deliver = state.max_deliver
+    session.name, session.receives = state.name, state.receives
+    session.mqtt = state.mqtt
+    session.publishers.inherit(state.recent_digests)
+    session.usage.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity
+    session.losses.unreported = state.unreported or NO_DICT
+    queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
+    progress = session.progress
+    progress.deliveries = decode_deliveries(deliveries)
+    progress.counted = True
+    progress.sent = max((state.sent, *progress.deliveries))
+    progress.inherited = state.next_position - 1
+    resume_retained(session, state)
+    former_marks = {(publisher, instance): sequence for publisher, instance, sequence in marks}
+    for origin, sequence in former_marks.items():
+        mark(session, origin, sequence)
+    if session.marks is not None:
+        session.marks.given = given
+    for entry in queued_here:
+        numbers = columns.unpack(columns.UINT32, entry.numbers)
+        origin = entry.run[:2]
+        if former_marks.get(origin, 0) >= entry.sequence:
+            remaining = [one for one in numbers if one in shared and (one, *origin, entry.sequence) not in given]
+        else:
+            remaining = [
+                number
+                for number in numbers
+                if number not in session.reservations.initials
+                or session.reservations.initials[number].admits(origin, entry.sequence)
+            ]
+        if len(remaining) < len(numbers):
+            session.settlement.narrow(entry, columns.pack(columns.UINT32, remaining))
+    session.settlement.only(session.redelivered_for)
+    session.usage.carry(session.usage.held)
+    session.save()

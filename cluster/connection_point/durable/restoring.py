@@ -1,0 +1,88 @@
+"""Rebuilds a durable session from disk after a restart."""
+
+from __future__ import annotations
+
+from cluster.config import Durable, Flow
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable.entries import (
+    OwedNotification,
+    decode_entries,
+)
+from cluster.connection_point.durable.marks import SessionMarks
+from cluster.connection_point.durable.queue import SharedUsage
+from cluster.connection_point.durable.session import CARRIED, DurableSession
+from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
+from cluster.connection_point.journal import (
+    ASIDE,
+    Journal,
+    SavedSession,
+)
+from cluster.helpers.empty import NO_DICT
+from cluster.wire.sequences import Ranges
+
+
+def restore_session(
+    saved: SavedSession, journal: Journal, usage: SharedUsage, config: Durable, flow: Flow, frame_bytes: int
+) -> DurableSession:
+    """Rebuild a session from disk, flagging the notifications that may have been in flight as redelivered."""
+    state = decode_state(saved.state)
+    session = DurableSession(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
+    queue, progress = session.queue, session.progress
+    session.instance = state.instance
+    session.expires_s = state.expires_s
+    session.settlement.max_deliver = state.max_deliver
+    session.name = state.name or saved.session
+    session.usage.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
+    session.mqtt = state.mqtt
+    session.context = state.context
+    session.arriving, session.frozen_to = state.arriving, state.frozen_to
+    session.frozen = state.frozen_to is not None
+    session.publishers.inherit(state.recent_digests)
+    if state.moved:
+        session.marks = SessionMarks(saved.marks)
+    queue.next = state.next_position
+    queue.stored = state.next_position - 1
+    queue.settled = Ranges(state.settled)
+    queue.discarded = state.upto
+    session.losses.unreported = state.unreported or NO_DICT
+    for held in saved.subscriptions:
+        session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
+    aside = [(first, decode_entries(encoded)) for first, _, encoded in saved.segments if first >= ASIDE]
+    if state.has_set_aside or state.aside or aside:
+        session.enable_pausing().has_set_aside = state.has_set_aside
+        session.paused.restore(state.aside, aside)
+    for first, _, encoded in saved.segments:
+        if first >= ASIDE:
+            break
+        for position, one in enumerate(decode_entries(encoded), first):
+            if position > state.upto and position not in queue.settled:
+                queue.add(OwedNotification.stored(position, one), stored=True)
+    if session.unread is not None:
+        session.unread.remove_duplicates()
+    resume_retained(session, state)
+    if saved.deliveries:
+        counts = decode_deliveries(saved.deliveries)
+        session.usage.saved = counts.get(CARRIED, 0)
+        session.usage.carry(session.usage.saved)
+        progress.deliveries = {position: count for position, count in counts.items() if position in queue.entries}
+    session.settlement.only(session.redelivered_for)
+    # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
+    progress.sent = max((session.state(session.upto).sent, *progress.deliveries))
+    earliest = session.reservations.first
+    last = queue.stored if earliest is None else earliest[1].last
+    # Drops at the quota do not wait for the disk, so the client may be further than one window into this queue.
+    progress.inherited = last
+    if state.window:
+        maybe_sent = [position for position in queue.entries if position <= last]
+        session.settlement.unacknowledged(maybe_sent[: state.window])
+        session.save()
+    return session
+
+
+def resume_retained(session: DurableSession, state: SavedState) -> None:
+    """Continue the deliveries of retained publications that a restart or migration interrupted."""
+    session.reservations.resume(state.places, state.given, session.subscriptions)
+    if numbers := session.subscriptions.keys() & state.context_retained:
+        session.share_context_retained().update(numbers)
+    for number in session.context_retained & session.reservations.serving.keys():
+        session.reservations.serving[number].live_has_gaps = True
