@@ -66,10 +66,10 @@ class Bursting:
         missed = [one.name for one in self._objectives if decision.slo_ms.get(one.name, 0.0) > one.target]
         limit = failure or _limit(decision, self._layers)
         if self.reason:
-            holds, needed_s = not missed and not limit, self._policy.calm_s
+            should_switch, needed_s = not missed and not limit, self._policy.calm_s
         else:
-            holds, needed_s = bool(missed and limit), self._policy.after_s
-        if not holds:
+            should_switch, needed_s = bool(missed and limit), self._policy.after_s
+        if not should_switch:
             self._since_s = None
             return
         self._since_s = now_s if self._since_s is None else self._since_s
@@ -80,19 +80,25 @@ class Bursting:
     def limits(self, *, acting: bool) -> dict[str, int]:
         """Return the maximum number of subscribers by partner URL, cheapest first. All are 0 outside a burst."""
         budget = self._policy.budget_per_hour
-        left = math.inf if budget is None else budget - self.cost_per_hour
+        unspent = math.inf if budget is None else budget - self.cost_per_hour
         limits = {}
-        for one in self._partners:
-            affordable = self.served[one.name] + left / one.subscriber_hour + 1e-9 if one.subscriber_hour else math.inf
-            limits[one.url] = max(0, int(min(one.max_subscribers, affordable))) if acting and self.reason else 0
+        for partner in self._partners:
+            affordable = (
+                self.served[partner.name] + unspent / partner.subscriber_hour + 1e-9
+                if partner.subscriber_hour
+                else math.inf
+            )
+            limits[partner.url] = max(0, int(min(partner.max_subscribers, affordable))) if acting and self.reason else 0
         return limits
 
     def meter(self, interval_s: float, served: Mapping[str, int]) -> None:
         """Charge one interval for the subscribers that the partners serve, which are given by URL."""
-        for one in self._partners:
-            count = self.served[one.name] = served.get(one.url, 0)
-            hours, before = count * interval_s / 3600, self.meters[one.name]
-            self.meters[one.name] = Meter(before.subscriber_hours + hours, before.cost + hours * one.subscriber_hour)
+        for partner in self._partners:
+            count = self.served[partner.name] = served.get(partner.url, 0)
+            hours, before = count * interval_s / 3600, self.meters[partner.name]
+            self.meters[partner.name] = Meter(
+                before.subscriber_hours + hours, before.cost + hours * partner.subscriber_hour
+            )
         self._unsaved_s += interval_s
         if self._unsaved_s >= SAVE_EVERY_S or not any(self.served.values()):
             self.saved, self._unsaved_s = dict(self.meters), 0.0

@@ -405,10 +405,7 @@ def _slo_asks(decision: LayerDecision) -> bool:
 
 
 def _cut(decision: LayerDecision, target: int, word: str, reason: str, grid: Grid | None = None) -> LayerDecision:
-    """Return a copy of a scaling decision with a different target size.
-
-    `grid` defaults to the current grid.
-    """
+    """Return a copy of a decision with a different target size. `grid` defaults to the current grid."""
     stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=word)
     grid = grid or decision.grid
     more = decision.why_not_more if decision.target <= target else f"transition: {reason}"

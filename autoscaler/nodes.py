@@ -125,13 +125,13 @@ class NodePlanner:
         self._serving: Sequence[FleetNode] = ()
         self._changed_s = 0.0
         """When a node last entered or left service."""
-        self._short_s: float | None = None
+        self._short_since_s: float | None = None
         """When the current request for more capacity began."""
         self._needed_s = 0.0
         """When every node was last needed."""
         self._drained_s: float | None = None
         """Since when a released node has been waiting for Ray to remove it."""
-        self._fewest = 0
+        self._min_nodes = 0
         """A number of nodes below which Ray did not shrink, as with `min_workers`."""
         self._unplaced = self._short_of_cores = 0
         self.demand: Demand | None = None
@@ -151,7 +151,7 @@ class NodePlanner:
         serving = fleet.serving
         if {node.id for node in serving} != {node.id for node in self._serving}:
             self._changed_s = self._needed_s = self._now_s
-            self._short_s, self._unplaced, self._short_of_cores = None, 0, 0
+            self._short_since_s, self._unplaced, self._short_of_cores = None, 0, 0
         self._serving = serving
         if decision is not None and decision.layers and self._now_s - self._changed_s >= self.settle_s:
             self._unplaced, self._short_of_cores = decision.unplaced, decision.short_of_cores
@@ -161,8 +161,8 @@ class NodePlanner:
             self._needed_s = self._now_s
             demand, change = self._grow(fleet, missing, reason)
         else:
-            self._short_s = None
-            demand, change = self._holding(fleet), self._shrink(signals, fleet, decision)
+            self._short_since_s = None
+            demand, change = self._steady_demand(fleet), self._shrink(signals, fleet, decision)
         if not acting:
             return []
         changed, self.demand = demand != self.demand, demand
@@ -204,10 +204,10 @@ class NodePlanner:
         released = next((node for node in fleet.nodes if node.released), None)
         if released is not None:
             self._record("reclaim", f"{released.name} is needed again: {reason}")
-            return Demand(_keeping([*self._serving, released]), fleet.silent), Reclaim(released.id)
-        if self._short_s is None or not self._acting:
-            self._short_s = self._now_s
-        waited_s = self._now_s - self._short_s
+            return Demand(_demand_to_keep([*self._serving, released]), fleet.silent), Reclaim(released.id)
+        if self._short_since_s is None or not self._acting:
+            self._short_since_s = self._now_s
+        waited_s = self._now_s - self._short_since_s
         if waited_s > RAY_TIMEOUT_S:
             advice = "check `ray status`, and that Ray's autoscaler runs and is below its max_workers"
             self._record("overdue", f"Ray has added no node for {waited_s:.0f} s; {advice}; {reason}")
@@ -216,9 +216,9 @@ class NodePlanner:
         # Drained nodes are counted, because only version 2 of Ray's autoscaler honours `Demand.without`.
         return Demand(_capacity(fleet.nodes) + missing, fleet.silent), None
 
-    def _holding(self, fleet: Fleet) -> Demand:
+    def _steady_demand(self, fleet: Fleet) -> Demand:
         drained = sorted(node.id for node in fleet.nodes if node.drain)
-        return Demand(_keeping(self._serving), (*drained, *fleet.silent))
+        return Demand(_demand_to_keep(self._serving), (*drained, *fleet.silent))
 
     def _shrink(self, signals: Signals, fleet: Fleet, decision: Decision | None) -> ReleaseNode | Reclaim | None:
         leaving = next((node for node in fleet.nodes if node.released or node.drain == "draining"), None)
@@ -233,13 +233,12 @@ class NodePlanner:
         obstacles = [self._obstacle(signals, fleet, node) for node in candidates]
         if all(obstacles):
             self._needed_s = self._now_s
-            self._record(
-                "keep", obstacles[0] if obstacles else "each node runs Ray's head, the coordinator or other programs"
-            )
+            reason = obstacles[0] if obstacles else "each node runs Ray's head, the coordinator or other programs"
+            self._record("keep", reason)
             return None
         node = candidates[obstacles.index("")]
         left_s = self._needed_s + self.window_s - self._now_s
-        postponed = _postponed(signals, decision)
+        postponed = _why_postponed(signals, decision)
         if left_s > 0 or postponed:
             wait = f"for another {left_s:.0f} s" if left_s > 0 else f"for now ({postponed})"
             self._record("keep", f"{node.name} is not needed, and stays {wait}")
@@ -256,8 +255,8 @@ class NodePlanner:
                 f"without {node.name} the nodes hold {_capacity(others)} processes, "
                 f"and {need + 1} are needed ({terms} + 1 to grow)"
             )
-        if len(self._serving) <= self._fewest:
-            return f"Ray did not shrink below {self._fewest} nodes"
+        if len(self._serving) <= self._min_nodes:
+            return f"Ray did not shrink below {self._min_nodes} nodes"
         if not signals.nodes:
             return "the load of the nodes is unknown"
         busy = sum(one.busy or 0.0 for one in signals.nodes)
@@ -278,7 +277,7 @@ class NodePlanner:
         if self._now_s - self._drained_s <= RAY_TIMEOUT_S:
             self._record("releasing", f"{node.name} is drained; Ray removes it after its idle timeout")
             return None
-        self._fewest = len(self._serving) + 1
+        self._min_nodes = len(self._serving) + 1
         advice = "check Ray's min_workers and idle timeout"
         self._record("reclaim", f"Ray has not removed {node.name} within {RAY_TIMEOUT_S:g} s; {advice}")
         return Reclaim(node.id)
@@ -299,12 +298,12 @@ def _capacity(nodes: Sequence[FleetNode]) -> int:
     return sum(node.capacity for node in nodes)
 
 
-def _keeping(nodes: Sequence[FleetNode]) -> int:
+def _demand_to_keep(nodes: Sequence[FleetNode]) -> int:
     """Return the smallest demand for which Ray needs every one of these nodes."""
     return _capacity(nodes) - min((node.capacity for node in nodes), default=1) + 1
 
 
-def _postponed(signals: Signals, decision: Decision | None) -> str:
+def _why_postponed(signals: Signals, decision: Decision | None) -> str:
     """Return why no drain may start now, or an empty string."""
     if signals.transition or decision is None or decision.targets:
         return "a resize comes first"

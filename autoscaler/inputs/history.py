@@ -19,17 +19,9 @@ from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals
 from cluster.messages import CONNECTION_POINT, MATCHER
 
 FRESH: Final = 2
-"""How many of the latest metrics intervals count as recent.
-
-A broker process counts as reporting only if it sent metrics in one of them.
-"""
-
-
+"""The number of latest intervals that count as current. A reporting slice has a value in one of them."""
 SURGE: Final = 1.5
-"""The factor by which the publication rate must exceed its mean to count as a load surge.
-
-The rate must be that high in each of the last FRESH intervals.
-"""
+"""A surge is a publication rate of at least this many times its mean in each of the last FRESH intervals."""
 STEADY: Final = 30
 """Length of the long-term average of each process's utilisation, in look-back periods."""
 
@@ -58,32 +50,32 @@ class History:
         self._look_back_s = look_back_s
         self._steady: dict[tuple[str, int], tuple[float, float]] = {}  # seconds averaged, mean busy fraction
         self._keep_s = max(keep_s, look_back_s)
-        self._all: deque[Interval] = deque()
+        self._intervals: deque[Interval] = deque()
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._intervals)
 
     def add(self, now_s: float, signals: Signals) -> None:
         slices: dict[str, dict[int, SliceSignals]] = {}
-        for one in signals.slices:
-            slices.setdefault(one.layer, {})[one.slot] = one
-            if one.useful_share is not None:
-                seconds, mean = self._steady.get((one.layer, one.slot), (0.0, 0.0))
+        for report in signals.slices:
+            slices.setdefault(report.layer, {})[report.slot] = report
+            if report.useful_share is not None:
+                seconds, mean = self._steady.get((report.layer, report.slot), (0.0, 0.0))
                 seconds = min(seconds + signals.interval_s, STEADY * self._look_back_s)
-                mean += (one.useful_share - mean) * min(1.0, signals.interval_s / seconds)
-                self._steady[one.layer, one.slot] = seconds, mean
-        self._all.append(Interval(now_s, signals, slices))
-        while self._all[0].at_s <= now_s - self._keep_s:
-            self._all.popleft()
+                mean += (report.useful_share - mean) * min(1.0, signals.interval_s / seconds)
+                self._steady[report.layer, report.slot] = seconds, mean
+        self._intervals.append(Interval(now_s, signals, slices))
+        while self._intervals[0].at_s <= now_s - self._keep_s:
+            self._intervals.popleft()
 
     def clear(self) -> None:
-        self._all.clear()
+        self._intervals.clear()
         self._steady.clear()
 
     @property
     def last(self) -> Signals:
         """The latest interval's metrics. The history must not be empty."""
-        return self._all[-1].signals
+        return self._intervals[-1].signals
 
     def rate(self) -> float | None:
         """Return the mean publication rate (per second) over the look-back period, None if it was never reported."""
@@ -141,10 +133,10 @@ class History:
 
         The load is the larger of the look-back average and the average of the FRESH latest intervals.
         """
-        rows = [{one.host: one for one in interval.signals.nodes} for interval in self._recent()]
+        rows = [{node.host: node for node in interval.signals.nodes} for interval in self._recent()]
         newest = next((row for row in rows[:FRESH] if row), {})
-        pairs = ((_node(one, rows), _node(one, rows[:FRESH])) for one in newest.values())
-        return tuple(max(pair, key=lambda one: one.busy or 0.0) for pair in pairs)
+        pairs = ((_averaged_node(node, rows), _averaged_node(node, rows[:FRESH])) for node in newest.values())
+        return tuple(max(pair, key=lambda node: node.busy or 0.0) for pair in pairs)
 
     def shares(self, layer: str) -> list[float]:
         """Return the utilisation of each of the layer's processes that reported."""
@@ -205,29 +197,29 @@ class History:
         """
         slots = self._slots(layer)
         windows: dict[int, list[Spread]] = {slot: [] for slot in slots}
-        counts, spans, open_ = dict.fromkeys(slots, 0), dict.fromkeys(slots, 0.0), set(slots)
-        for interval in reversed(self._all):
-            if not open_:
+        counts, spans, incomplete = dict.fromkeys(slots, 0), dict.fromkeys(slots, 0.0), set(slots)
+        for interval in reversed(self._intervals):
+            if not incomplete:
                 break
-            for slot, one in interval.slices.get(layer, {}).items():
-                if slot not in open_ or one.match_ms is None:
+            for slot, report in interval.slices.get(layer, {}).items():
+                if slot not in incomplete or report.match_ms is None:
                     continue
-                windows[slot].append(one.match_ms)
-                counts[slot] += one.match_ms.count
+                windows[slot].append(report.match_ms)
+                counts[slot] += report.match_ms.count
                 spans[slot] += interval.signals.interval_s
                 if (counts[slot] >= count and spans[slot] >= least_s) or spans[slot] >= most_s:
-                    open_.discard(slot)
-        heard = bool(slots) and all(windows[slot] for slot in slots)
-        return {slot: _together(windows[slot]) for slot in slots if slot not in open_}, heard
+                    incomplete.discard(slot)
+        all_reported = bool(slots) and all(windows[slot] for slot in slots)
+        return {slot: _merge_spreads(windows[slot]) for slot in slots if slot not in incomplete}, all_reported
 
     def _slots(self, layer: str) -> list[int]:
-        return list(self._all[-1].slices.get(layer, {})) if self._all else []
+        return list(self._intervals[-1].slices.get(layer, {})) if self._intervals else []
 
     def _recent(self) -> list[Interval]:
         """Return the intervals of the look-back period, newest first."""
         recent: list[Interval] = []
-        for interval in reversed(self._all):
-            if interval.at_s <= self._all[-1].at_s - self._look_back_s:
+        for interval in reversed(self._intervals):
+            if interval.at_s <= self._intervals[-1].at_s - self._look_back_s:
                 break
             recent.append(interval)
         return recent
@@ -258,7 +250,7 @@ def _mean(values: Iterable[float | None]) -> float | None:
     return sum(known) / len(known) if known else None
 
 
-def _node(node: NodeSignals, rows: list[dict[str, NodeSignals]]) -> NodeSignals:
+def _averaged_node(node: NodeSignals, rows: list[dict[str, NodeSignals]]) -> NodeSignals:
     """Return the node with its load averaged over `rows`, each of which maps hosts to one interval's signals."""
     known = [one for row in rows if (one := row.get(node.host)) is not None]
     return msgspec.structs.replace(
@@ -266,7 +258,7 @@ def _node(node: NodeSignals, rows: list[dict[str, NodeSignals]]) -> NodeSignals:
     )
 
 
-def _together(spreads: list[Spread]) -> Spread:
+def _merge_spreads(spreads: list[Spread]) -> Spread:
     known = [one for one in spreads if one.count]
     if not known:
         return Spread(0, 0.0, 0.0, 0.0)

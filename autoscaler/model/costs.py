@@ -126,10 +126,7 @@ def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
 
 
 def wakes(layer: str, sizes: Sizes, load: Load) -> float:
-    """Estimate how many times per second a broker process wakes from idle.
-
-    The estimate assumes that the process is not saturated.
-    """
+    """Estimate how many times per second an unsaturated broker process wakes from idle."""
     events = load.publications_per_s + load.changes_per_s
     copies = sizes[MATCHER] / partitions_of(sizes) if layer == MATCHER else 1.0
     return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES)

@@ -57,10 +57,7 @@ class FittedCapacity:
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Train the model on the metrics of one interval.
-
-        An interval with a resize or without a publication rate is skipped.
-        """
+        """Train the model on one interval's metrics, unless it has a resize or lacks a publication rate."""
         if not signals.transition and (changes := signals.changes_per_s) is not None:
             self._changes.append(changes)
         seen = observation(signals)

@@ -63,22 +63,22 @@ class Linear:
         count = len(points)
         if count < LEAST_POINTS:
             return None
-        middle = sum(at for at, _ in points) / count
+        mean_s = sum(at for at, _ in points) / count
         mean = sum(rate for _, rate in points) / count
-        spread = sum((at - middle) ** 2 for at, _ in points)
+        spread = sum((at - mean_s) ** 2 for at, _ in points)
         if spread <= 0:
             return mean
-        slope = sum((at - middle) * (rate - mean) for at, rate in points) / spread
-        misses = sum((rate - mean - slope * (at - middle)) ** 2 for at, rate in points)
-        error = math.sqrt(misses / (count - 2) / spread)
-        if _normal(slope, error, count - 2) <= SIGNIFICANT:
+        slope = sum((at - mean_s) * (rate - mean) for at, rate in points) / spread
+        squared_residuals = sum((rate - mean - slope * (at - mean_s)) ** 2 for at, rate in points)
+        error = math.sqrt(squared_residuals / (count - 2) / spread)
+        if _z_score(slope, error, count - 2) <= SIGNIFICANT:
             return mean
-        ends = [mean + slope * (at - middle) for at in (now_s, now_s + horizon_s)]
+        ends = [mean + slope * (at - mean_s) for at in (now_s, now_s + horizon_s)]
         greatest = max(rate for _, rate in points)
         return min(max(0.0, *ends), BOUND * greatest)
 
 
-def _normal(value: float, error: float, freedom: int) -> float:
+def _z_score(value: float, error: float, freedom: int) -> float:
     """Convert a t statistic to the equivalent z-score.
 
     The statistic is `value / error`, with `freedom` degrees of freedom. Uses the approximation of Wallace, Annals of
@@ -101,7 +101,7 @@ class HoltWinters:
 
     def _reset(self) -> None:
         """Discard everything learned, so that a full load cycle must be observed again before forecasting."""
-        self._first: list[float | None] = []
+        self._first_season: list[float | None] = []
         self._season: list[float] = []
         self._level = 0.0
         self._trend = 0.0
@@ -122,17 +122,17 @@ class HoltWinters:
             self._reset()
             self._bin = position
         while self._bin < position:
-            self._close(self._bin, self._sum / self._count if self._count else None)
+            self._close_bin(self._bin, self._sum / self._count if self._count else None)
             self._bin += 1
             self._sum, self._count = 0.0, 0
         self._sum += rate
         self._count += 1
 
-    def _close(self, position: int, mean: float | None) -> None:
+    def _close_bin(self, position: int, mean: float | None) -> None:
         if not self._season:
-            self._first.append(mean)
-            if len(self._first) == self.bins:
-                self._begin(position)
+            self._first_season.append(mean)
+            if len(self._first_season) == self.bins:
+                self._initialise_season(position)
             return
         place = position % self.bins
         before = self._level
@@ -144,16 +144,16 @@ class HoltWinters:
         self._trend += TREND * (self._level - before - self._trend)
         self._season[place] += SEASON * (mean - self._level - self._season[place])
 
-    def _begin(self, position: int) -> None:
-        known = [mean for mean in self._first if mean is not None]
+    def _initialise_season(self, position: int) -> None:
+        known = [mean for mean in self._first_season if mean is not None]
         if len(known) < self.bins // 2:
-            del self._first[0]  # wait until at least half of a season's bins have data
+            del self._first_season[0]  # wait until at least half of a season's bins have data
             return
         level = sum(known) / len(known)
         self._season = [0.0] * self.bins
-        for back, mean in enumerate(reversed(self._first)):
+        for back, mean in enumerate(reversed(self._first_season)):
             self._season[(position - back) % self.bins] = 0.0 if mean is None else mean - level
-        self._level, self._trend, self._first = level, 0.0, []
+        self._level, self._trend, self._first_season = level, 0.0, []
 
     def ahead(self, now_s: float, horizon_s: float) -> float | None:
         """Return the peak rate expected in the next `horizon_s` seconds, or None until a full season was observed."""
@@ -161,6 +161,7 @@ class HoltWinters:
             return None
         last = self._bin - 1
         end = min(horizon_s, self.step_s * self.bins)
+        # The forecast is linear between the bins' centres, so its peak is at a centre or at an end of the horizon.
         edges = [now_s, now_s + end]
         first = math.ceil(now_s / self.step_s - 0.5)
         edges += [(k + 0.5) * self.step_s for k in range(first, int((now_s + end) / self.step_s - 0.5) + 1)]
@@ -206,9 +207,8 @@ class PolicyForecast:
 
     def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
         """Return the peak publication rate expected in the next `horizon_s` seconds, or None without a forecast."""
-        found = [part.ahead(now_s, horizon_s) for part in (self._linear, self._season) if part is not None]
-        known = [rate for rate in found if rate is not None]
-        return max(known) if known else None
+        rates = [model.ahead(now_s, horizon_s) for model in (self._linear, self._season) if model is not None]
+        return max((rate for rate in rates if rate is not None), default=None)
 
     def floors(self, now_s: float, horizon_s: float) -> dict[str, int]:
         """Return each layer's largest `min_replicas` among schedule entries active in the next `horizon_s` seconds."""

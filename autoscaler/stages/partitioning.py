@@ -5,6 +5,8 @@ the grid without adding processes (`Reshaping`) in two cases:
 
 * the memory or split_merge trigger needs more partitions, but a limit prevents growth;
 * the matchers are busy, and another grid would have GAIN times the capacity.
+
+A *grid* is a number of partitions and a number of copies. Its size, their product, is the number of matchers.
 """
 
 from __future__ import annotations
@@ -24,10 +26,7 @@ GAIN: Final = 1.25
 """The minimum predicted capacity gain, as a factor, that justifies repartitioning the matchers."""
 
 REACH: Final = 32
-"""The largest matcher count to consider when choosing partitions and copies.
-
-For a large layer, the limit is four times its size instead.
-"""
+"""The search for a grid considers up to this many matchers, or four times the layer's size if that is more."""
 
 
 def initial_grid(policy: MatcherPolicy, configured: Grid) -> Grid:
@@ -45,10 +44,7 @@ def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
 
 
 def fewest_partitions(disruption: Disruption, partitions: int) -> int:
-    """Return the lowest matcher partition count that a single resize can reach.
-
-    The policy's `max_group_share` limits the fraction of the partitions that one resize removes.
-    """
+    """Return the lowest number of partitions that one resize can reach under the policy's `max_group_share`."""
     return partitions - max(1, int(partitions * disruption.max_group_share))
 
 
@@ -65,8 +61,8 @@ def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
         parts.insert(0, bounds._replace(least=size, most=bounds.least - 1))
     if size > bounds.most:
         parts.append(bounds._replace(least=bounds.most + 1, most=size))
-    gentle = [part._replace(min_partitions=max(part.min_partitions, kept)) for part in parts]
-    grids = [grid for part in gentle for grid in efficient_grids(part, scene.work)]
+    reachable = [part._replace(min_partitions=max(part.min_partitions, kept)) for part in parts]
+    grids = [grid for part in reachable for grid in efficient_grids(part, scene.work)]
     return Ladder(size, grids or [grid for part in parts for grid in efficient_grids(part, scene.work)])
 
 
@@ -103,16 +99,13 @@ def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: i
     enough = shares.pop(wanted) * (1 + EPSILON)
     if present.partitions < bounds.min_partitions and len(shares) > 1:
         del shares[present]
-    if equal := [grid for grid, share in shares.items() if share <= enough]:
-        return min(equal, key=lambda grid: (grid.size, shares[grid]))
+    if sufficient := [grid for grid, share in shares.items() if share <= enough]:
+        return min(sufficient, key=lambda grid: (grid.size, shares[grid]))
     return present if wanted.size < present.size else min(shares, key=lambda grid: (shares[grid], grid.size))
 
 
 def steps_to(grid: Grid, scene: Scene) -> Ladder:
-    """Return the intermediate matcher layouts between the current one and `grid`.
-
-    A resize may stop at any of them if resources run out.
-    """
+    """Return the grids on the way to `grid`, at which a resize may stop if resources run out."""
     present = grid_of(scene.sizes)
     if grid.partitions == present.partitions or grid.copies != present.copies:
         steps = [Grid(grid.partitions, copies) for copies in _span(present.copies, grid.copies)]
@@ -126,10 +119,7 @@ def _span(one: int, other: int) -> range:
 
 
 class Reshaping:
-    """Decides when to repartition the matchers without adding processes.
-
-    The change waits for the policy's `upscale_delay_s`.
-    """
+    """Decides when to repartition the matchers without adding processes, after the policy's `upscale_delay_s`."""
 
     def __init__(self, policy: MatcherPolicy) -> None:
         self._delay = Delay(policy)
@@ -152,7 +142,7 @@ class Reshaping:
             return best, None
         possible = best != present and best.size <= size and wanted <= size
         reason = self._reason(scene, bounds, present, best) if possible else ""
-        _, left_s = self._delay.apply(now_s, 0, int(bool(reason)))
+        _, left_s = self._delay.apply(now_s, 0, int(bool(reason)))  # delayed like a growth from 0 to 1
         if not reason:
             return present, None
         if left_s:

@@ -19,10 +19,7 @@ from autoscaler.inputs.history import FRESH, SURGE
 from autoscaler.policy import LayerPolicy, Scaling
 
 HOLD: Final = 1.5
-"""How long to delay a scale-in when load peaks recur, as a multiple of the time between peaks.
-
-It is above 1 to allow for a late peak.
-"""
+"""The delay of a scale-in, as a multiple of the time between recurring peaks. It exceeds 1 to allow for a late peak."""
 
 
 class Peaks:
@@ -36,7 +33,7 @@ class Peaks:
         self.hold_s = hold_s
         self.interval_s = 0.0
         """Seconds between two peaks, or 0 if no recurring peaks were detected."""
-        self._mattered_s = 0.0
+        self._last_effect_s = 0.0
 
     @property
     def window_s(self) -> float:
@@ -44,13 +41,10 @@ class Peaks:
         return min(HOLD * self.interval_s, self.hold_s)
 
     def taken_back(self, now_s: float, interval_s: float) -> None:
-        """Record a recurring load peak: a layer had to grow again after a scale-in.
-
-        `interval_s` is the time since the layer last needed that size.
-        """
+        """Record a recurring peak: a layer has grown back to a size that it last needed `interval_s` ago."""
         if interval_s <= self.hold_s:
             self.interval_s = max(self.interval_s, interval_s)
-            self._mattered_s = now_s
+            self._last_effect_s = now_s
 
     def matters(self, now_s: float, layer_held: bool) -> None:
         """Stop expecting recurring load peaks once they have not delayed any scale-in for `hold_s`.
@@ -58,8 +52,8 @@ class Peaks:
         `layer_held` says whether an expected peak is delaying a scale-in now.
         """
         if layer_held:
-            self._mattered_s = max(self._mattered_s, now_s)
-        elif now_s - self._mattered_s > self.hold_s:
+            self._last_effect_s = max(self._last_effect_s, now_s)
+        elif now_s - self._last_effect_s > self.hold_s:
             self.interval_s = 0.0
 
 
@@ -78,28 +72,25 @@ class Rise:
         """Time of the last surge."""
         self._window_s, self._look_back_s = window_s, look_back_s
         self._newest: deque[float] = deque(maxlen=FRESH)
-        self._young: deque[tuple[float, float]] = deque()
-        self._most: deque[tuple[float, float]] = deque()
-        """A monotonic queue of (time, publication rate) samples, for finding the highest past rate.
-
-        It holds only samples older than the look-back period. The highest is first.
-        """
+        self._recent_rates: deque[tuple[float, float]] = deque()
+        self._past_maxima: deque[tuple[float, float]] = deque()
+        """A monotonic queue of (time, publication rate) from before the look-back period, highest rate first."""
 
     def add(self, now_s: float, rate: float | None) -> None:
         """Record one interval's publication rate, or None if it is missing."""
         if rate is None:
             return
         self._newest.append(rate)
-        late = min(self._newest)  # a single high rate may just be catching up after a low one
-        self._young.append((now_s, late))
-        while self._young[0][0] <= now_s - self._look_back_s:
-            one = self._young.popleft()
-            while self._most and self._most[-1][1] <= one[1]:
-                self._most.pop()
-            self._most.append(one)
-        while self._most and self._most[0][0] <= now_s - self._window_s:
-            self._most.popleft()
-        if self._most and late > SURGE * self._most[0][1]:
+        sustained = min(self._newest)  # a single high rate may just be catching up after a low one
+        self._recent_rates.append((now_s, sustained))
+        while self._recent_rates[0][0] <= now_s - self._look_back_s:
+            sample = self._recent_rates.popleft()
+            while self._past_maxima and self._past_maxima[-1][1] <= sample[1]:
+                self._past_maxima.pop()
+            self._past_maxima.append(sample)
+        while self._past_maxima and self._past_maxima[0][0] <= now_s - self._window_s:
+            self._past_maxima.popleft()
+        if self._past_maxima and sustained > SURGE * self._past_maxima[0][1]:
             self.at_s = now_s
 
 
@@ -113,14 +104,11 @@ class Stabilization:
         self._down_s = policy.behavior.scale_down.stabilization_window_s
         self._lows: deque[tuple[float, int]] = deque()
         self._highs: deque[tuple[float, int]] = deque()
-        """Monotonic queues of the proposed sizes, for finding the minimum and maximum of any window."""
+        """Monotonic queues of (time, proposed size), for finding the minimum and maximum of any window."""
         self._needed_s: dict[int, float] = {}
         """When the layer last needed each of the sizes that it has scaled in from."""
-        self._begun: tuple[float, int] | None = None
-        """The time and the layer's size at the first policy evaluation.
-
-        They count as a proposal, so that a newly started autoscaler also waits before resizing.
-        """
+        self._first_proposal: tuple[float, int] | None = None
+        """The time and the layer's size at the first evaluation, which make a new autoscaler wait before resizing."""
 
     @property
     def down_s(self) -> float:
@@ -129,14 +117,14 @@ class Stabilization:
 
     def apply(self, now_s: float, size: int, wanted: int) -> int:
         """Record the proposed size `wanted`, and return the size that the stabilisation windows allow."""
-        if self._begun is None:
-            self._begun = (now_s, size)
+        if self._first_proposal is None:
+            self._first_proposal = (now_s, size)
         self._remember(now_s, wanted)
-        lowest = min([wanted, *(old for at, old in (self._begun, *self._lows) if at > now_s - self.up_s)])
+        lowest = min([wanted, *(old for at, old in (self._first_proposal, *self._lows) if at > now_s - self.up_s)])
         wanted = max(wanted, size) if self.risen_s(now_s) is not None else wanted
         highest = self._highest(now_s, wanted, self.down_s)
-        own = self._highest(now_s, wanted, self._down_s)
-        self.peaks.matters(now_s, min(size, highest) > min(size, own))
+        without_peaks = self._highest(now_s, wanted, self._down_s)
+        self.peaks.matters(now_s, min(size, highest) > min(size, without_peaks))
         return min(max(size, lowest), highest)
 
     def risen_s(self, now_s: float) -> float | None:
@@ -167,8 +155,8 @@ class Stabilization:
             self._highs.popleft()
 
     def _highest(self, now_s: float, wanted: int, window_s: float) -> int:
-        assert self._begun is not None, "asked for while applying"
-        return max([wanted, *(old for at, old in (self._begun, *self._highs) if at > now_s - window_s)])
+        assert self._first_proposal is not None, "asked for while applying"
+        return max([wanted, *(old for at, old in (self._first_proposal, *self._highs) if at > now_s - window_s)])
 
 
 class Delay:
@@ -232,6 +220,6 @@ class Rates:
             limit = start + sign * change
             limits.append(math.ceil(limit - 1e-9) if sign > 0 else max(0, math.floor(limit + 1e-9)))
         if not limits:
-            return size + sign * (1 << 20)
+            return size + sign * (1 << 20)  # unlimited
         farthest = scaling.select_policy == "max"
         return max(limits) if farthest == (sign > 0) else min(limits)

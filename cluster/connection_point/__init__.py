@@ -20,7 +20,7 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     subscribing/     subscriptions, from Subscribe to Done, with their permissions and `$names`
     delivery/        notifications, from the exit points through the queues to the clients
     durable/         sessions that survive disconnections and crashes
-    retained/        valid (retained) publications, and their delivery to new subscriptions
+    retained/        retained messages, and their delivery to new subscriptions
     past/            subscriptions with `since`, which read the matched output before they go live
     rules/           the state of subscriptions with rules, and named conditions
     interest/        announced sources, and whether any subscription wants them

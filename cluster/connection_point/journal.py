@@ -5,7 +5,7 @@ Stored once that batch and all earlier ones are on disk. Until then, a write kee
 (`state/output_gate.py`). The frequent writes do not, and what depends on them is a callback on their batch.
 
 A batch contains the writes of one round. A changed durable session is asked for its writes once per round, however
-often it changed (`durable/`). Valid publications are written individually (`retained/store.py`).
+often it changed (`durable/`). Retained messages are written individually (`retained/store.py`).
 
 A change that nothing waits for does not start a batch, since each batch costs a disk sync. Such a change is written
 with the next batch, or after the next tick. While batches are frequent, it may wait for one more tick.
@@ -129,20 +129,14 @@ class Discard(NamedTuple):
 
 
 class DiscardAside(NamedTuple):
-    """Delete the notifications stored for a session's paused subscriptions.
-
-    Only segments that end at or before `upto` are deleted.
-    """
+    """Delete the stored segments of a session's paused subscriptions that end at or before `upto`."""
 
     session: int
     upto: int
 
 
 class SaveWatermark(NamedTuple):
-    """Save a publisher's sequence number, for deduplication after a restart.
-
-    It is the last one whose notifications are on disk.
-    """
+    """Save a publisher's last sequence number whose notifications are on disk, for deduplication after a restart."""
 
     publisher: str
     instance: int
@@ -159,7 +153,7 @@ class RemovePublisher(NamedTuple):
 class SaveRetained(NamedTuple):
     """Insert or replace a retained publication, identified by (publisher, instance, sequence).
 
-    `settled`, `key` and `version` have the same meaning as in the store of valid publications (`retained/store.py`).
+    `settled`, `key` and `version` have the same meaning as in the store of retained messages (`retained/store.py`).
     """
 
     publisher: str

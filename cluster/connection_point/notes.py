@@ -30,7 +30,7 @@ class DueWill(msgspec.Struct, array_like=True, tag=1):
 
 
 class OlderValues(msgspec.Struct, array_like=True, tag=2):
-    """A retained publication's `Kept.older`."""
+    """A retained publication's `RetainedEntry.older`."""
 
     sequences: list[int]
 

@@ -300,7 +300,6 @@ class PeerMessages:
             self._out.append(Send(COORDINATOR_PEER, ClientsClosed()))
 
     def _answer_operator(self, peer: Peer, message: Message) -> None:
-        """Answer an operator's request."""
         parts = self._parts
         match message:
             case Explain():

@@ -58,20 +58,17 @@ class Budgets:
             fill: The fraction of each limit that may be used.
             spreads: Assume that rule state spreads evenly too.
         """
-        known = {
-            peer.slot: one.counters for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT
-        }
+        records = self._shared.records
+        known = {peer.slot: record.counters for peer, record in records.items() if peer.layer == CONNECTION_POINT}
         counters = {slot: known.get(slot, {}) for slot in (*donors, *takers)}
         for kind, gauge, what, setting, default, limit_gauge in self._budgets([counters[slot] for slot in donors]):
-            held = {slot: one.get(gauge, 0) for slot, one in counters.items()}
+            held = {slot: gauges.get(gauge, 0) for slot, gauges in counters.items()}
             usable = 1 if kind == QUOTAS else fill  # a user may well use all of a small quota
-            limits = {slot: max(int(usable * one.get(limit_gauge, default)), 1) for slot, one in counters.items()}
+            limits = {slot: max(int(usable * gauges.get(limit_gauge, default)), 1) for slot, gauges in counters.items()}
             receivers = takers
             if kind == RETAINED:  # only a leaver hands them over, and all to the lowest slot
                 arriving, receivers = sum(held[slot] for slot in donors if donors[slot] >= 1), [min(takers)]
-            elif (
-                kind == RULES and not spreads
-            ):  # a few sessions hold most of the state, so any one taker may get all of it
+            elif kind == RULES and not spreads:  # a few sessions hold most state, so one taker may get all of it
                 arriving = sum(held[slot] for slot in donors)
             else:
                 arriving = ceil(sum(held[slot] * share for slot, share in donors.items()) / len(takers))
@@ -85,7 +82,7 @@ class Budgets:
         return ""
 
     def floor(self) -> tuple[int, str]:
-        """Return to how few connection points the autoscaler may shrink without nearing a limit, and the reason."""
+        """Return the smallest number of connection points at which no limit is nearly reached, and the reason."""
         slots = self._shared.stored.wanted.get(CONNECTION_POINT, [])
         for size in range(len(slots) - 1, 0, -1):
             if reason := self.refusal(dict.fromkeys(slots[size:], 1), slots[:size], fill=NEAR_PERCENT / 100):

@@ -68,17 +68,11 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     at_s: float = 0.0
     """The Unix time of a request to retire a device."""
     retirement: int = 0
-    """The id of an earlier request to delete a device's state (`retire`), to poll for its result.
-
-    0 starts a new request.
-    """
+    """The id of an earlier `retire` request whose result is polled, or 0 to start a new one."""
 
 
 class AwaitedChange(NamedTuple):
-    """A pending request to change a condition.
-
-    It is answered once the change has taken effect at all connection points.
-    """
+    """A request to change a condition, which is answered once the change is in force at all connection points."""
 
     peer: Peer
     incarnation: int
@@ -107,7 +101,7 @@ class ConditionKeeper:
         self._limits = config.filter_limits
         self._lease_ms = 1000 * config.folding.shared_lease_s
         self._list = DefinitionList(shared.stored, config)
-        self._distributed = shared.stored.conditions_version
+        self._sent_version = shared.stored.conditions_version
         self._awaited: list[AwaitedChange] = []
         self._started_ms: dict[int, int] = {}
         """The time of the last request to start each condition, keyed by `Definition.generation`."""
@@ -151,7 +145,7 @@ class ConditionKeeper:
         match message:
             case ConditionRequest():
                 try:
-                    self._requested(peer, message)
+                    self._handle_request(peer, message)
                 except RefusedError as error:
                     self._send(peer, ConditionAnswer(message.number, [], error.code, error.reason, error.limit))
             case ConditionReport():
@@ -167,7 +161,7 @@ class ConditionKeeper:
                 self._shared.records[peer].conditions_version = version
         self._advance()
 
-    def _requested(self, peer: Peer, request: ConditionRequest) -> None:
+    def _handle_request(self, peer: Peer, request: ConditionRequest) -> None:
         if request.action == "list":
             self._send(
                 peer, ConditionAnswer(request.number, self._list.listed(request.definition), skipped=self._skipped())
@@ -214,16 +208,16 @@ class ConditionKeeper:
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
 
-    def _change(self, asked: ConditionRequest | ConditionsCommand, definition: Definition) -> list[Definition]:
+    def _change(self, request: ConditionRequest | ConditionsCommand, definition: Definition) -> list[Definition]:
         """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
-        if asked.action == "remove":
+        if request.action == "remove":
             return self._list.remove(definition)
         self._list.define(
             definition,
-            replaces=asked.action == "replace",
-            severity=asked.severity,
-            if_revision=asked.if_revision,
-            place=asked.place,
+            replaces=request.action == "replace",
+            severity=request.severity,
+            if_revision=request.if_revision,
+            place=request.place,
         )
         return []
 
@@ -245,43 +239,43 @@ class ConditionKeeper:
         skipped = self._skipped()
         return {
             "conditions": [
-                self._described(one, *skipped.get(one.name, (0, ""))) for _, one in sorted(self._list.by_name.items())
+                self._describe(one, *skipped.get(one.name, (0, ""))) for _, one in sorted(self._list.by_name.items())
             ],
-            "version": self._distributed,
+            "version": self._sent_version,
             "in_force": self._version_in_force(),
             "former_generation": former,
         }
 
     def _skipped(self) -> dict[str, tuple[int, str]]:
-        found = skipped_by_condition(one.counters for one in self._shared.records.values())
-        return {name: (one.readings, one.reason) for name, one in found.items()}
+        totals = skipped_by_condition(record.counters for record in self._shared.records.values())
+        return {name: (total.readings, total.reason) for name, total in totals.items()}
 
-    def _described(self, one: Definition, skipped: int, skipped_reason: str) -> dict[str, Any]:
-        shares: dict[int, int] = {}
-        for number, buckets in [(part.number, part.buckets.bit_count()) for part in parts_of(one)]:
-            for slot in self._shared.sessions.kept_at(part_id(one.name, number))[-1:] if buckets else ():
+    def _describe(self, condition: Definition, skipped: int, skipped_reason: str) -> dict[str, Any]:
+        shares: dict[int, int] = {}  # slot -> number of the condition's key buckets that run there
+        for number, buckets in [(part.number, part.buckets.bit_count()) for part in parts_of(condition)]:
+            for slot in self._shared.sessions.stored_at(part_id(condition.name, number))[-1:] if buckets else ():
                 shares[slot] = shares.get(slot, 0) + buckets
         fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
-        return {field: getattr(one, field) for field in (*fields, "severity", "revision", "place")} | {
-            "gateways": self._total(GATEWAYS_GAUGE + one.name) if one.is_placed else 0,
-            "summarising_gateways": self._total(SUMMARISING_GAUGE + one.name) if one.is_placed else 0,
-            "edit_pending": bool(one.first_receives) and self._version_in_force() < self._distributed,
+        return {field: getattr(condition, field) for field in (*fields, "severity", "revision", "place")} | {
+            "gateways": self._total(GATEWAYS_GAUGE + condition.name) if condition.is_placed else 0,
+            "summarising_gateways": self._total(SUMMARISING_GAUGE + condition.name) if condition.is_placed else 0,
+            "edit_pending": bool(condition.first_receives) and self._version_in_force() < self._sent_version,
             "skipped": skipped,
             "skipped_reason": skipped_reason,
             "connection_point": next(iter(shares), None),
             "spread": [{"connection_point": slot, "share": shares[slot] / BUCKETS} for slot in sorted(shares)],
-            "undivided": self._why_undivided(one) if len(shares) == 1 else "",
+            "undivided": self._why_undivided(condition) if len(shares) == 1 else "",
         }
 
     def _total(self, gauge: str) -> int:
-        return sum(one.counters.get(gauge, 0) for one in self._shared.records.values())
+        return sum(record.counters.get(gauge, 0) for record in self._shared.records.values())
 
-    def _why_undivided(self, one: Definition) -> str:
-        if reason := why_undivided(one):
+    def _why_undivided(self, condition: Definition) -> str:
+        if reason := why_undivided(condition):
             return reason
         if len(self._connection_points()) == 1:
             return "the cluster has one connection point"
-        if one.parts:
+        if condition.parts:
             return "it is about to be divided"
         keys = self._divide_keys
         return "folding.divide_keys is null" if keys is None else f"it has fewer than {keys:,} keys"
@@ -291,7 +285,7 @@ class ConditionKeeper:
         now_ms = self._shared.now_ms
         names = [name for name, one in self._list.by_name.items() if one.kind == "shared"]
         # Leases do not expire during a recovery, because a failed connection point cannot renew them.
-        renewed_ms = self._renewed_ms if self._is_whole else {}
+        renewed_ms = self._renewed_ms if self._is_cluster_ready else {}
         self._renewed_ms = {name: renewed_ms.get(name, now_ms) for name in names}
         for name in names:
             if now_ms - self._renewed_ms[name] > self._lease_ms:
@@ -299,16 +293,16 @@ class ConditionKeeper:
         self._advance()
         # Once the list is in force, no donor can restart with a division that the list has finished.
         is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_idle
-        if is_due and self._is_whole and self._version_in_force() == self._distributed:
+        if is_due and self._is_cluster_ready and self._version_in_force() == self._sent_version:
             self._planner.propose()
 
     def _new_part_number(self) -> int:
         self._shared.stored.conditions_version += 1
         self._distribute()
-        return self._distributed
+        return self._sent_version
 
     @property
-    def _is_whole(self) -> bool:
+    def _is_cluster_ready(self) -> bool:
         """Whether the cluster is serving and the location of every durable session is known."""
         shared = self._shared
         serves = shared.state is State.SERVING and shared.recovery is None
@@ -317,53 +311,61 @@ class ConditionKeeper:
     def _advance(self) -> None:
         """Distribute list changes, start conditions and send the replies that are due."""
         self._distribute()
-        if self._list.by_name and self._is_whole:
+        if self._list.by_name and self._is_cluster_ready:
             self._start_unplaced()
-        if self._retirements.is_busy and self._is_whole:
+        if self._retirements.is_busy and self._is_cluster_ready:
             messages = self._retirements.advance(self._connection_points(), self._shared.now_ms)
             self._shared.out.extend(messages)
         if self._awaited:
             in_force = self._version_in_force()
-            self._awaited = [one for one in self._awaited if one.version > in_force or not self._answered(one)]
+            self._awaited = [one for one in self._awaited if one.version > in_force or not self._try_reply(one)]
 
     def _distribute(self) -> None:
         shared = self._shared
-        if self._distributed != shared.stored.conditions_version:
-            self._distributed = shared.stored.conditions_version
+        if self._sent_version != shared.stored.conditions_version:
+            self._sent_version = shared.stored.conditions_version
             shared.persist()
             for peer, record in sorted(shared.records.items()):
                 if record.accepts_clients and record.join is not None:
                     self._roster.send_definitions(peer)
 
     def _start_unplaced(self) -> None:
+        """Start each condition that lacks a durable session. One that had state is first reset, as lost."""
         shared = self._shared
         started_ms, self._started_ms = self._started_ms, {}
         load: dict[Peer, int] = {}
         serving = [peer for peer in self._connection_points() if shared.records[peer].accepts_clients]
-        for one in list(self._list.by_name.values()):
-            if (one.is_stopped and not one.has_state) or all(map(shared.sessions.kept_at, part_ids(one))):
+        for condition in list(self._list.by_name.values()):
+            if (condition.is_stopped and not condition.has_state) or all(
+                map(shared.sessions.stored_at, part_ids(condition))
+            ):
                 continue
-            if one.has_state or one.parts:
-                self._list.reported(ConditionReport(one.name, one.generation, "lost"))
+            if condition.has_state or condition.parts:
+                self._list.reported(ConditionReport(condition.name, condition.generation, "lost"))
                 self._distribute()
-            elif one.restarted and any(shared.records[peer].conditions_version < one.generation for peer in serving):
+            elif condition.restarted and any(
+                shared.records[peer].conditions_version < condition.generation for peer in serving
+            ):
                 continue  # the ends of the former version's alarms must precede the new results
-            elif one.generation in started_ms and shared.now_ms - started_ms[one.generation] < START_AGAIN_MS:
-                self._started_ms[one.generation] = started_ms[one.generation]
+            elif (
+                condition.generation in started_ms and shared.now_ms - started_ms[condition.generation] < START_AGAIN_MS
+            ):
+                self._started_ms[condition.generation] = started_ms[condition.generation]
             elif load := load or self._sessions_by_home():
                 peer = min(load, key=load.__getitem__)
                 load[peer] += 1
-                self._started_ms[one.generation] = shared.now_ms
-                shared.out.append(Send(peer, StartCondition(one.name)))
+                self._started_ms[condition.generation] = shared.now_ms
+                shared.out.append(Send(peer, StartCondition(condition.name)))
 
     def _sessions_by_home(self) -> dict[Peer, int]:
         """Return the number of durable sessions at each connection point that accepts new ones."""
         shared = self._shared
         records = ((peer, shared.records[peer]) for peer in self._connection_points())
-        able = [
-            peer for peer, record in records if record.accepts_clients and record.join is not None and not record.moving
-        ]
-        return {peer: shared.sessions.homes(peer.slot) for peer in able}
+        return {
+            peer: shared.sessions.durable_count_at(peer.slot)
+            for peer, record in records
+            if record.accepts_clients and record.join is not None and not record.moving
+        }
 
     def _connection_points(self) -> list[Peer]:
         view = self._shared.view
@@ -372,26 +374,23 @@ class ConditionKeeper:
     def _version_in_force(self) -> int:
         return min((self._shared.records[peer].conditions_version for peer in self._connection_points()), default=0)
 
-    def _answered(self, awaited: AwaitedChange) -> bool:
-        """Try to answer a pending request to change a condition, and return whether the request is finished.
-
-        The reply waits while the condition is starting.
-        """
+    def _try_reply(self, awaited: AwaitedChange) -> bool:
+        """Reply to a change unless its condition is still starting, and return whether the request is finished."""
         record, request = self._shared.records.get(awaited.peer), awaited.request
         if record is None or record.incarnation != awaited.incarnation:
             return True
-        found = self._list.by_name.get(request.definition.name)
+        current = self._list.by_name.get(request.definition.name)
         if request.action == "remove":
             answer = ConditionAnswer(request.number, awaited.removed)
-        elif found is None or found.text != request.definition.text:
+        elif current is None or current.text != request.definition.text:
             answer = ConditionAnswer(request.number, [], "failed", "the condition was removed or replaced meanwhile")
-        elif found.state == "starting":
+        elif current.state == "starting":
             return False
-        elif found.state == "running":
-            warning = definition_warning(found.name, awaited.former_generation, found.generation, found.place)
-            answer = ConditionAnswer(request.number, [found], warning=warning)
+        elif current.state == "running":
+            warning = definition_warning(current.name, awaited.former_generation, current.generation, current.place)
+            answer = ConditionAnswer(request.number, [current], warning=warning)
         else:
-            answer = ConditionAnswer(request.number, [], "failed", f"the condition cannot run: {found.reason}")
+            answer = ConditionAnswer(request.number, [], "failed", f"the condition cannot run: {current.reason}")
         self._send(awaited.peer, answer)
         return True
 

@@ -45,10 +45,10 @@ class DefinitionList:
         place: str | None = None,
     ) -> None:
         """Add or edit a condition. A `severity` or `place` of None keeps the present one. Raises RefusedError."""
-        permission = self._asker(wanted)
+        permission = self._require_permission(wanted)
         if wanted.kind != "shared":
             permission.check_defines(wanted.name)
-            users = self._document()
+            users = self._users_document()
             is_guest = users is not None and wanted.user not in users.users
             wanted = replace(wanted, receives=permission.receives, role=wanted.role if is_guest else "")
         former = self.by_name.get(wanted.name)
@@ -61,6 +61,7 @@ class DefinitionList:
             raise RefusedError(f"{wanted.name!r} was changed or removed since you read it", code="changed")
         if former is not None and wanted.kind != "shared" and wanted.user and permission.defines == "all":
             wanted = _with_owner(wanted, former)
+        # Repeating a definition changes nothing, except that it restarts a stopped condition.
         if former is not None and _is_same(former, wanted) and former.severity == severity:
             if former.is_stopped:
                 self._edit(former if former.kind == "configured" else wanted)
@@ -83,7 +84,7 @@ class DefinitionList:
 
     def remove(self, asked: Definition) -> list[Definition]:
         """Remove the named condition, and return it in a list (empty if it did not exist). Raises RefusedError."""
-        self._asker(asked).check_defines(asked.name)
+        self._require_permission(asked).check_defines(asked.name)
         former = self.by_name.get(asked.name)
         if former is None:
             return []
@@ -100,7 +101,7 @@ class DefinitionList:
 
         The deletion applies to the condition `asked.name`, or to all rules if that name is empty.
         """
-        permission = self._asker(asked)
+        permission = self._require_permission(asked)
         if not asked.name or asked.name.startswith(SHARED_PREFIX):
             if permission.defines != "all":
                 reason = "permission: retiring a device in other users' rules needs a role with 'define: all'"
@@ -112,25 +113,27 @@ class DefinitionList:
 
     def listed(self, asked: Definition) -> list[Definition]:
         """Return the user's own conditions sorted by name, or all conditions if the user may change all."""
-        permission = self._asker(asked)
+        permission = self._require_permission(asked)
         known = sorted(self.by_name.values(), key=lambda one: one.name)
         return [one for one in known if permission.defines == "all" or one.user == permission.user]
 
-    def _asker(self, asked: Definition) -> Permission:
+    def _require_permission(self, asked: Definition) -> Permission:
         permission = self._permission(asked)
         if permission is None:
             raise RefusedError("permission: this user has been disabled or removed", code=NotPermittedError.code)
         return permission
 
     def _check_limit(self, permission: Permission) -> None:
-        most, user, own = self.config.folding.conditions, permission.user, permission.limits.conditions
+        cluster_limit, user, user_limit = self.config.folding.conditions, permission.user, permission.limits.conditions
         held = sum(one.user == user for one in self.by_name.values())
-        if not may_take(user, limit=most, used=len(self.by_name), held=held):
-            reason = f"the cluster has {most} conditions and shared rules, as many as folding.conditions allows"
-            raise RefusedError(reason, code="too_many", limit=most)
-        if own is not None and held >= own:
-            reason = f"user {user!r} has {own} conditions and shared rules, as many as its role allows"
-            raise RefusedError(reason, code="too_many", limit=own)
+        if not may_take(user, limit=cluster_limit, used=len(self.by_name), held=held):
+            reason = (
+                f"the cluster has {cluster_limit} conditions and shared rules, as many as folding.conditions allows"
+            )
+            raise RefusedError(reason, code="too_many", limit=cluster_limit)
+        if user_limit is not None and held >= user_limit:
+            reason = f"user {user!r} has {user_limit} conditions and shared rules, as many as its role allows"
+            raise RefusedError(reason, code="too_many", limit=user_limit)
 
     def configure(self) -> None:
         """Synchronise the list with the configuration. Unchanged conditions keep their state."""
@@ -140,7 +143,7 @@ class DefinitionList:
         for name in self.config.conditions:
             wanted, known = self.config.definition(name), self.by_name.get(name)
             if known is None or known.is_stopped or self._could_reveal(known, wanted):
-                self._begin(wanted)
+                self._new_generation(wanted)
             elif (known.kind, known.revision) != (wanted.kind, wanted.revision):
                 self._edit(wanted)
 
@@ -160,52 +163,63 @@ class DefinitionList:
     def follow_users(self) -> None:
         """Edit, pause or remove each condition whose owner's permissions have changed."""
         definers, self._stored.definers = self._stored.definers, {}
-        for one in [one for one in self.by_name.values() if one.user and one.kind == "defined"]:
-            permission, users, identity = self._permission(one), self._document(), definers.get(one.user, "")
-            is_unknown = permission is None and users is not None and one.user not in users.users
-            if is_unknown or (users is not None and users.has_removed(one.user, identity)):
-                self.discard(one.name)
+        for condition in [each for each in self.by_name.values() if each.user and each.kind == "defined"]:
+            permission, users, identity = (
+                self._permission(condition),
+                self._users_document(),
+                definers.get(condition.user, ""),
+            )
+            is_unknown = permission is None and users is not None and condition.user not in users.users
+            if is_unknown or (users is not None and users.has_removed(condition.user, identity)):
+                self.discard(condition.name)
                 continue
             if identity := identity or ("" if permission is None else permission.identity):
-                self._stored.definers[one.user] = identity
-            if permission is None or not permission.may_define(one.name) or permission.receives == "none":
-                if one.state != "paused":
-                    self._pause(one)
-            elif one.state == "paused" or one.receives != permission.receives:
-                self._edit(replace(one, receives=permission.receives))
+                self._stored.definers[condition.user] = identity
+            if permission is None or not permission.may_define(condition.name) or permission.receives == "none":
+                if condition.state != "paused":
+                    self._pause(condition)
+            elif condition.state == "paused" or condition.receives != permission.receives:
+                self._edit(replace(condition, receives=permission.receives))
 
-    def _pause(self, one: Definition) -> None:
-        reason = f"user {one.user!r} is disabled, or its role does not allow this"
-        query = parse_rule(one.rule, WIDEST_LIMITS)
-        if one.has_state and can_carry(query, query):
-            self._put(replace(one, state="paused", reason=reason, first_receives=one.first_receives or one.receives))
+    def _pause(self, condition: Definition) -> None:
+        reason = f"user {condition.user!r} is disabled, or its role does not allow this"
+        rule = parse_rule(condition.rule, WIDEST_LIMITS)
+        if condition.has_state and can_carry(rule, rule):
+            self._put(
+                replace(
+                    condition,
+                    state="paused",
+                    reason=reason,
+                    first_receives=condition.first_receives or condition.receives,
+                )
+            )
         else:
-            self._begin(one, "paused", reason)
+            self._new_generation(condition, "paused", reason)
 
     def reported(self, report: ConditionReport) -> None:
         """Update a condition's state from a connection point's report."""
-        one = self.by_name.get(report.name)
-        if one is None or one.generation != report.generation:
+        condition = self.by_name.get(report.name)
+        if condition is None or condition.generation != report.generation:
             return
-        is_needed = one.kind != "defined" or any(one.name in other.of for other in self.by_name.values())
+        is_needed = condition.kind != "defined" or any(condition.name in other.of for other in self.by_name.values())
         if report.outcome == "failed" and report.reason == EXPIRED["reason"] and not is_needed:
-            self.discard(one.name)
-        elif report.outcome != "running" and one.state == "paused":
-            self._begin(one, "paused", one.reason)
+            self.discard(condition.name)
+        elif report.outcome != "running" and condition.state == "paused":
+            self._new_generation(condition, "paused", condition.reason)
         elif report.outcome == "failed":
-            self._begin(one, "failed", report.reason)
+            self._new_generation(condition, "failed", report.reason)
         elif report.outcome == "lost":
-            self._begin(one)
-        elif one.state == "starting":
-            self._put(replace(one, state="running"))
+            self._new_generation(condition)
+        elif condition.state == "starting":
+            self._put(replace(condition, state="running"))
 
     def divided(self, report: PartReport) -> None:
         """Update a condition's parts from a connection point's report."""
-        one = self.by_name.get(report.name)
-        if one is not None and one.generation == report.generation:
-            parts = parts_after(one.parts, report)
-            if parts != one.parts:
-                self._put(replace(one, parts=parts))
+        condition = self.by_name.get(report.name)
+        if condition is not None and condition.generation == report.generation:
+            parts = parts_after(condition.parts, report)
+            if parts != condition.parts:
+                self._put(replace(condition, parts=parts))
 
     def discard(self, name: str) -> None:
         """Remove a condition without checking permissions or dependents."""
@@ -216,19 +230,13 @@ class DefinitionList:
         """Store a definition. A running condition keeps its generation, and so its state, if that state still fits."""
         former = self.by_name.get(wanted.name)
         if former is None or not former.has_state or not _keeps_state(former, wanted):
-            self._begin(wanted)
+            self._new_generation(wanted)
             return
-        kept = {name: getattr(former, name) for name in ("generation", "restarted", "parts")} | {
-            "state": "running",
-            "reason": "",
-        }
-        self._put(replace(wanted, first_receives=former.first_receives or former.receives, **kept))
+        edited = replace(wanted, generation=former.generation, restarted=former.restarted, parts=former.parts)
+        self._put(replace(edited, state="running", reason="", first_receives=former.first_receives or former.receives))
 
-    def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
-        """Store a new version of a condition.
-
-        The new `generation` discards the previous version's state and results.
-        """
+    def _new_generation(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
+        """Store a condition under a new generation, which discards its previous state and results."""
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.has_state)
         generation = self._stored.conditions_version + 1
@@ -239,7 +247,7 @@ class DefinitionList:
         self.by_name[definition.name] = definition
         self._stored.conditions_version += 1
 
-    def _document(self) -> UsersDocument | None:
+    def _users_document(self) -> UsersDocument | None:
         """Return the decoded user list, or None if authentication is off."""
         users = self._stored.users
         if users is None or not users.document:
@@ -254,7 +262,7 @@ class DefinitionList:
         Users authenticated by a token or hook are not in the user list. They keep the role they had when they defined
         the condition.
         """
-        users = self._document()
+        users = self._users_document()
         if users is None or not definition.user:
             return EVERYTHING_ALLOWED
         entry = users.users.get(definition.user)
@@ -281,8 +289,8 @@ def _keeps_state(former: Definition, wanted: Definition) -> bool:
     return bool(former.of) == bool(wanted.of) and can_carry(old, new)
 
 
-def _attributes_read(one: Definition) -> frozenset[str]:
-    return attributes_of(accepted_tree(one.filter)).union(value_needs(parse_rule(one.rule, WIDEST_LIMITS)))
+def _attributes_read(condition: Definition) -> frozenset[str]:
+    return attributes_of(accepted_tree(condition.filter)).union(value_needs(parse_rule(condition.rule, WIDEST_LIMITS)))
 
 
 def _with_owner(wanted: Definition, former: Definition) -> Definition:
@@ -296,10 +304,7 @@ def _with_owner(wanted: Definition, former: Definition) -> Definition:
 
 
 def _may_read(permission: Permission, source: Definition) -> bool:
-    """Return whether a user may read a condition's results.
-
-    This requires read access to all of the condition's input.
-    """
+    """Return whether a user may read a condition's results, which requires read access to all of its input."""
     return permission.receives in (UNRESTRICTED, source.receives)
 
 

@@ -1,5 +1,6 @@
 """Spreads the keys of divided conditions evenly over the connection points.
 
+Keys are hashed to buckets. A divided condition runs as several *parts*, each with a bitmask of the buckets it owns.
 The coordinator only proposes a division, and repeats the proposal until the condition's list of parts has changed. The
 connection point that gives keys away decides, and reports what it has done (`rules/conditions/divisions.py`). So a
 proposal needs no persistence, except that its part number must never be used again.
@@ -73,22 +74,22 @@ class DivisionPlanner:
             return
         self._due_ms = shared.now_ms + PROPOSE_AGAIN_MS
         former, self._proposed = self._proposed, {}
-        for one in shared.stored.conditions.values():
-            homes = self._homes(one) if len(self._proposed) < AT_ONCE else None
-            found = homes and next_division(one.parts, homes, shared.in_force.connection_points)
-            if not homes or not found:
+        for condition in shared.stored.conditions.values():
+            homes = self._homes(condition) if len(self._proposed) < AT_ONCE else None
+            division = homes and next_division(condition.parts, homes, shared.in_force.connection_points)
+            if not homes or not division:
                 continue
-            known = former.get(one.generation)
-            if known is None or (known.donor, known.buckets, known.slot) != found:
-                known = DividePart(one.name, one.generation, self._new_number(), *found)
-            self._proposed[one.generation] = known
-            shared.out.append(Send(Peer(CONNECTION_POINT, homes[known.donor]), known))
+            proposal = former.get(condition.generation)
+            if proposal is None or (proposal.donor, proposal.buckets, proposal.slot) != division:
+                proposal = DividePart(condition.name, condition.generation, self._new_number(), *division)
+            self._proposed[condition.generation] = proposal
+            shared.out.append(Send(Peer(CONNECTION_POINT, homes[proposal.donor]), proposal))
 
     def _homes(self, definition: Definition) -> dict[int, int] | None:
         """Return the slot of each part, or None while a part is new or migrating."""
         homes = {}
         for part in definition.parts:
-            slots = self._shared.sessions.kept_at(part_id(definition.name, part.number))
+            slots = self._shared.sessions.stored_at(part_id(definition.name, part.number))
             if len(slots) != 1 or part.donor is not None:
                 return None
             homes[part.number] = slots[0]

@@ -41,7 +41,7 @@ class Drains:
         self._operations = operations
         self._scaling = scaling
         self._pause_ms, self._due_ms = RETRY_MS, 0
-        self._trouble = ""
+        self._obstacle = ""
         """Why the last attempt to move slices could not start."""
         self.actors: Mapping[str, int] | None = None
         """The number of this cluster's live Ray actors by node id, or None if unknown. Set by the shell."""
@@ -102,18 +102,21 @@ class Drains:
             self._scaling.plan_evacuation(self._to_replace(nodes), sizes_in(shared.stored.target))
         except TargetError as error:
             raise TargetError(f"{name} cannot be drained: {error}") from None
-        if lack := self._lack(self._to_replace({*nodes, *shared.stored.draining}), others):
+        if lack := self._why_no_capacity(self._to_replace({*nodes, *shared.stored.draining}), others):
             raise TargetError(f"{name} cannot be drained: {lack}; add a machine or scale in first")
 
     def is_pinned(self, node: str) -> bool:
         """Return whether a Ray node runs a slice that must not leave."""
         return not self._scaling.pinned().keys().isdisjoint(self._to_replace({node}))
 
-    def _lack(self, peers: list[Peer], others: list[Machine]) -> str:
+    def _why_no_capacity(self, peers: list[Peer], others: list[Machine]) -> str:
         """Return why these slices do not fit on the other machines, or an empty string if they do."""
         sizes = self._shared.stored.drain_sizes
-        count = len(peers) - (len(self._wanted()) - slices_in(sizes) if sizes else 0)  # some are replaced already
-        count -= sum(len(one) - 1 for one in self._shared.kept_workers() if one[0] in peers)
+        count = len(peers) - (
+            len(self._target_slices()) - slices_in(sizes) if sizes else 0
+        )  # some are replaced already
+        # The slices of a worker share one process, so they count once.
+        count -= sum(len(worker) - 1 for worker in self._shared.kept_workers() if worker[0] in peers)
         free = sum(max(machine.free, 0) for machine in others)
         return f"{count} slices must move, and the other machines have capacity for {free}" if count > free else ""
 
@@ -134,9 +137,8 @@ class Drains:
         """Record the layer sizes of an accepted `scale` request, so that a drain does not restore earlier sizes."""
         stored = self._shared.stored
         if stored.drain_sizes:
-            stored.drain_sizes = {
-                name: layer_counts(arguments).get(name, size) for name, size in stored.drain_sizes.items()
-            }
+            requested = layer_counts(arguments)
+            stored.drain_sizes = {name: requested.get(name, size) for name, size in stored.drain_sizes.items()}
             self._shared.persist()
 
     def aborted(self) -> None:
@@ -157,36 +159,36 @@ class Drains:
 
     def _move_slices(self) -> None:
         shared, stored = self._shared, self._shared.stored
-        if not self._is_calm():
+        if not self._is_cluster_settled():
             return
         peers, sizes = self._to_replace(set(stored.draining)), sizes_in(stored.target)
-        if not peers and (not stored.drain_sizes or slices_in(stored.drain_sizes) == len(self._wanted())):
+        if not peers and (not stored.drain_sizes or slices_in(stored.drain_sizes) == len(self._target_slices())):
             if stored.drain_sizes:
                 stored.drain_sizes = {}
                 shared.persist()
-            self._pause_ms, self._trouble = RETRY_MS, ""
+            self._pause_ms, self._obstacle = RETRY_MS, ""
             return
-        self._trouble = self._lack(peers, self._machines.usable())
-        if self._trouble or shared.now_ms < self._due_ms:
+        self._obstacle = self._why_no_capacity(peers, self._machines.usable())
+        if self._obstacle or shared.now_ms < self._due_ms:
             return
         self._due_ms, self._pause_ms = shared.now_ms + self._pause_ms, min(2 * self._pause_ms, RETRY_MS_MAX)
         stored.drain_sizes = stored.drain_sizes or sizes  # persisted together with the operation
         try:
             self._scaling.evacuate(peers, stored.drain_sizes)
         except TargetError as error:
-            self._trouble = str(error)
+            self._obstacle = str(error)
 
-    def _is_calm(self) -> bool:
+    def _is_cluster_settled(self) -> bool:
         shared = self._shared
         is_changing = self._operations.running or shared.transition is not None or shared.recovery is not None
         return shared.state is State.SERVING and not is_changing and shared.stored.repair is None
 
-    def _wanted(self) -> list[Peer]:
+    def _target_slices(self) -> list[Peer]:
         return [Peer(layer, slot) for layer, slots in self._shared.stored.wanted.items() for slot in slots]
 
     def _to_replace(self, nodes: set[str]) -> list[Peer]:
         records = self._shared.records
-        return [peer for peer in self._wanted() if peer in records and records[peer].node in nodes]
+        return [peer for peer in self._target_slices() if peer in records and records[peer].node in nodes]
 
     def _slices(self, node: str) -> list[Peer]:
         return sorted(peer for peer, record in self._shared.records.items() if record.node == node)
@@ -201,7 +203,7 @@ class Drains:
         """Whether the coordinator is all that is left to move off its machine."""
         known, stored = self._machines.known, self._shared.stored
         here = [node for node in stored.draining if node in known and known[node].node.is_local]
-        return bool(here) and not self._slices(here[0]) and self._is_calm() and not stored.leaving
+        return bool(here) and not self._slices(here[0]) and self._is_cluster_settled() and not stored.leaving
 
     # Progress
 
@@ -219,7 +221,7 @@ class Drains:
         elif node not in shared.stored.draining:
             state = "in service"
         else:
-            waiting = "Ray's list of machines" if machine is None else self._waiting(machine, slices)
+            waiting = "Ray's list of machines" if machine is None else self._waiting_for(machine, slices)
             state = "draining" if waiting else "drained"
         return {
             "node": node,
@@ -231,15 +233,15 @@ class Drains:
             "by_autoscaler": node in shared.stored.released,
         }
 
-    def _waiting(self, machine: Machine, slices: list[Peer]) -> str:
+    def _waiting_for(self, machine: Machine, slices: list[Peer]) -> str:
         shared, operation = self._shared, self._operations.present
         if slices:
             if shared.state is not State.SERVING or shared.recovery is not None:
                 return "the cluster to recover"
             if operation is not None and operation.state == "running":
                 return f"operation {operation.number}"
-            if self._trouble or shared.stored.repair is not None:
-                return f"another attempt ({self._trouble or 'lost matchers are restored first'})"
+            if self._obstacle or shared.stored.repair is not None:
+                return f"another attempt ({self._obstacle or 'lost matchers are restored first'})"
             if operation is not None and operation.state == "aborted" and shared.stored.drain_sizes:
                 return f"another attempt (operation {operation.number} was aborted: {operation.reason})"
             return "the slices to stop"

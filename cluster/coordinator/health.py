@@ -113,13 +113,13 @@ class HealthWatch:
             is_recovered = not (row.get("dropped") or row.get("gaps")) and row.get("last_loss_s", 0) >= resent_s
             yield sink_flow(name, row | {"last_loss_s": None} if is_recovered else row)
         records = shared.records.values()
-        for name, one in sorted(shared.stored.conditions.items()):
-            if one.kind == "shared":
+        for name, condition in sorted(shared.stored.conditions.items()):
+            if condition.kind == "shared":
                 continue  # it is part of a subscription, whose client gets the error
             if name in self._idle_ms:
-                error = f"it is {one.state}" + (f" ({one.reason})" if one.reason else "")
+                error = f"it is {condition.state}" + (f" ({condition.reason})" if condition.reason else "")
                 yield Flow("condition", name, self._age_s(self._idle_ms[name]), error=error)
-            elif stalled_ms := max((at.counters.get(STALLED_GAUGE + name, 0) for at in records), default=0):
+            elif stalled_ms := max((record.counters.get(STALLED_GAUGE + name, 0) for record in records), default=0):
                 yield Flow("condition", name, stalled_ms / 1000, error="its results are not accepted")
         if (report := self.pipeline.latest()) is not None:
             yield from pipeline_flows(report)

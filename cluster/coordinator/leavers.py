@@ -67,10 +67,7 @@ class Leavers:
                 self._deadline_ms = self._shared.now_ms + self._shared.settings.move_clients_ms
 
     def emptied(self, peer: Peer, number: int) -> None:
-        """Record that all clients have migrated away from a connection point.
-
-        `number` identifies the MoveClients request.
-        """
+        """Record that a connection point has no clients left after the MoveClients request with this number."""
         record = self._shared.records[peer]
         record.emptied = record.emptied or record.asked == number
 

@@ -34,12 +34,12 @@ class Logins:
             case SessionOpened() | SessionClosed():
                 self._shared.out += self._shared.sessions.handle(message)
             case DurableHomes() | DurableEnded():
-                self._shared.sessions.durables(peer.slot, message)
+                self._shared.sessions.update_homes(peer.slot, message)
             case DurableMoved(client_id):
-                self._shared.sessions.durables(peer.slot, message)
+                self._shared.sessions.update_homes(peer.slot, message)
                 self._shared.out.append(Send(peer, HomeFound(client_id, -1, peer.slot, "")))
             case ClientBegan(client_id):
-                for home in self._shared.sessions.kept_at(client_id):
+                for home in self._shared.sessions.stored_at(client_id):
                     self._shared.out.append(Send(Peer(CONNECTION_POINT, home), message))
             case FindHome():
                 self._shared.out.append(Send(peer, self._home(peer.slot, message)))
@@ -60,7 +60,7 @@ class Logins:
     def _home(self, slot: int, request: FindHome) -> HomeFound:
         shared = self._shared
         slots = () if shared.view is None else shared.view.connection_points
-        home = shared.sessions.home(slot, request, slots)
+        home = shared.sessions.find_or_assign_home(slot, request, slots)
         record = shared.records.get(Peer(CONNECTION_POINT, home))
         if record is not None and record.moving and home != slot:
             home, record = -1, None  # the session is about to migrate

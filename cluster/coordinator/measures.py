@@ -26,9 +26,8 @@ class ClusterMeasures:
                 record = shared.records.get(member.peer)
                 incarnation, measured = (0, None) if record is None else (record.incarnation, record.measured)
                 sharing = 1 if record is None else len(shared.in_process_of(member.peer))
-                slices[member.peer] = Slice(
-                    incarnation, measured, member.host, sharing, record.process if record else ""
-                )
+                process = record.process if record else ""
+                slices[member.peer] = Slice(incarnation, measured, member.host, sharing, process)
         return Observed(
             shared.now_ms,
             0 if view is None else view.epoch,
@@ -52,7 +51,7 @@ class ClusterMeasures:
         observed = self.observed()
         lost = [peer for peer, record in shared.records.items() if shared.lost(record) or record.dead]
         dead = set() if shared.recovery is None else set(shared.recovery.replaced)
-        found = dict(shared.ledger.counters) | {
+        gauges = dict(shared.ledger.counters) | {
             "view_epoch": observed.epoch,
             "matcher_partitions": len(observed.partitions),
             "matcher_copies": 0 if shared.view is None else len(shared.view.serving),
@@ -65,16 +64,16 @@ class ClusterMeasures:
         }
         for record in shared.records.values():
             if record.join is None:  # a process that waits for the store while starting exports no metrics yet
-                found |= record.counters
+                gauges |= record.counters
         sharing = [peer for peer, one in observed.slices.items() if one.in_process > 1]
         names = {shared.records[peer].process for peer in sharing}
-        found["slice_processes"] = len(observed.slices) - len(sharing) + len(names)
+        gauges["slice_processes"] = len(observed.slices) - len(sharing) + len(names)
         for layer in DATA_LAYERS:
-            found[f"slices_shared_{layer}"] = sum(peer.layer == layer for peer in sharing)
-            found[f"slices_{layer}"] = observed.sizes[layer]
-            found[f"slices_wanted_{layer}"] = len(shared.stored.wanted.get(layer, ()))
-            found[f"slices_lost_{layer}"] = len([peer for peer in {*lost, *dead} if peer.layer == layer])
-        return found
+            gauges[f"slices_shared_{layer}"] = sum(peer.layer == layer for peer in sharing)
+            gauges[f"slices_{layer}"] = observed.sizes[layer]
+            gauges[f"slices_wanted_{layer}"] = len(shared.stored.wanted.get(layer, ()))
+            gauges[f"slices_lost_{layer}"] = len([peer for peer in {*lost, *dead} if peer.layer == layer])
+        return gauges
 
     def histograms(self) -> dict[str, list[int]]:
         """Return the state of each of the coordinator's histograms, by metric key."""

@@ -21,10 +21,7 @@ class Newcomers:
         self.deadline_ms: int | None = None
 
     def ready(self, newcomers: Sequence[Peer]) -> bool:
-        """Start the new processes if necessary, and return whether all are ready.
-
-        A process is ready once it has installed the cluster view.
-        """
+        """Start the new processes if necessary, and return whether all have installed the view."""
         shared = self._shared
         if not shared.leaving.isdisjoint(newcomers):
             return False  # the slot's previous process has not stopped yet
@@ -50,10 +47,7 @@ class Newcomers:
             self._roster.dismiss(peer)
 
     def overdue(self) -> list[Peer]:
-        """Return the new processes that did not start in time.
-
-        A deadline that has passed is cleared, so they are reported only once.
-        """
+        """Return the new processes that did not start in time. They are reported only once."""
         if self.deadline_ms is None or self._shared.now_ms <= self.deadline_ms:
             return []
         self.deadline_ms = None

@@ -84,24 +84,22 @@ class Placement:
         if shared.state is State.SERVING and shared.recovery is None:
             return []
         machines = self._machines
-        if (
-            any(not one.is_silent and not machines.is_draining(one) for one in machines.workers())
-            and not machines.usable()
-        ):
+        is_any_in_service = any(not one.is_silent and not machines.is_draining(one) for one in machines.workers())
+        if is_any_in_service and not machines.usable():
             return []  # the machines in service have only missed a probe
         return [one for one in machines.workers() if machines.is_draining(one) and not machines.is_down(one.id)]
 
     def _rank(self, machine: Machine, crowding: Crowding, home: str | None) -> tuple[int, ...]:
         """Return the sort key by which the best machine for a slice comes first."""
         shared = self._shared
-        is_cold = machine.spares == 0
+        has_no_spare = machine.spares == 0
         return (
             machine.suspect_until_ms > shared.now_ms,
             machine.free <= 0 and machine.id != home,  # the dead process has just released its CPUs
             machine.id != home,
-            is_cold and shared.recovery is not None,  # clients are waiting, so speed matters more than balance
+            has_no_spare and shared.recovery is not None,  # clients are waiting, so speed matters more than balance
             *(crowding if self._spreads else (-crowding.slices,)),
-            is_cold,
+            has_no_spare,
         )
 
     def _layout(self) -> Layout:

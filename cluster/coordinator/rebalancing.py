@@ -10,8 +10,10 @@ A *run* repeats rounds until the load is even, because a saturated donor shows i
 run starts after growth, on request, or when one connection point stays overloaded. Between runs, only the first phase
 repeats. Nothing is persisted: after an operation, a recovery or a takeover, the load is measured again.
 
-Each machine is levelled by itself, and load crosses machines only if their means differ. Such moves disconnect MQTT
+Each machine is balanced separately, and load crosses machines only if their means differ. Such moves disconnect MQTT
 clients, and a load balancer decides where they return, so the moves within a machine must not depend on them.
+
+*Fixed* clients cannot be moved (see FIXED). A slot is *hot* if they, or a single client, cause most of its overload.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ from cluster.metrics.aggregates import rate
 EVEN, UNEVEN, LOPSIDED = 1.07, 1.15, 1.25
 """The multiples of the mean load at which a run ends, a run starts, and the autoscaler should wait for the run."""
 CLIENTS_MIN, BUSY_MIN = 100, 0.5
-"""With fewer clients in the cluster and no connection point this busy, the load is too small to measure unasked."""
+"""With fewer clients in the cluster and no connection point this busy, the load is measured only on request."""
 RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
 """The duration of a measurement during a run, and its minimum duration between runs."""
 CONFIRM_MS, CERTAIN = 8000, 6
@@ -76,13 +78,13 @@ def plan_shares(
     if all(mean / 2 <= load <= tolerance * mean or abs(load - mean) <= noise for load in loads.values()):
         return {}
     shares: dict[int, list[Share]] = {}
-    while True:
+    while True:  # pair the most and the least loaded slot, until all are nearly equal
         donor, taker = max(loads, key=loads.__getitem__), min(loads, key=loads.__getitem__)
         amount = min(loads[donor] - mean, mean - loads[taker])
         if loads[donor] - loads[taker] <= 0.05 * mean:
             return shares
-        single = 0.6 * (loads[donor] - loads[taker])
-        shares.setdefault(donor, []).append(Share(taker, amount / factors[donor], single / factors[donor]))
+        client_load_max = 0.6 * (loads[donor] - loads[taker])
+        shares.setdefault(donor, []).append(Share(taker, amount / factors[donor], client_load_max / factors[donor]))
         loads[donor] -= amount
         loads[taker] += amount
 
@@ -91,12 +93,12 @@ def plan_between(
     machines: list[tuple[int, ...]], measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], *limits: float
 ) -> dict[int, list[Share]]:
     """Return what `plan_shares` would plan if each machine's slots were level already."""
-    level, level_busy, hot = dict[int, LoadMeasured](), dict[int, float](), hot_slots(measured)
-    for slots in filter(None, (set(one).difference(hot) for one in machines)):
+    mean_loads, mean_busy, hot = dict[int, LoadMeasured](), dict[int, float](), hot_slots(measured)
+    for slots in filter(None, (set(machine).difference(hot) for machine in machines)):
         load, noise = fmean(measured[slot].load for slot in slots), fmean(measured[slot].noise for slot in slots)
-        level |= dict.fromkeys(slots, LoadMeasured(0, 0, load, 0, noise / len(slots) ** 0.5))
-        level_busy |= dict.fromkeys(slots, fmean(busy[slot] for slot in slots))
-    return plan_shares(level, level_busy, *limits)
+        mean_loads |= dict.fromkeys(slots, LoadMeasured(0, 0, load, 0, noise / len(slots) ** 0.5))
+        mean_busy |= dict.fromkeys(slots, fmean(busy[slot] for slot in slots))
+    return plan_shares(mean_loads, mean_busy, *limits)
 
 
 def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
@@ -126,7 +128,7 @@ class Rebalancing:
         self._slots: tuple[int, ...] = ()
         self._requests: dict[RebalanceRequest, dict[str, Any] | None] = {}
         """The latest requests of operators, each with its result once it has one."""
-        self._then: Callable[[], None] = self._begin_interval
+        self._next_step: Callable[[], None] = self._begin_interval
         """The next step, which runs when `_awaited` is empty and `_due_ms` has come."""
         self._awaited: set[int] = set()
         self._number = self._due_ms = self._progress_ms = 0
@@ -138,7 +140,7 @@ class Rebalancing:
         self._expected: dict[tuple[int, ...], tuple[int, int]] = {}
         """The number of sessions before the last round that moved any, and its planned change, by machine or slot."""
         self._busy_since_ms: dict[int, int] = {}
-        self._replace_ms = self._cross_ms = 0
+        self._replace_ms = self._cross_machines_ms = 0
         """When a connection point may be replaced again, and when clients may change machines again."""
         self._overloaded: Counter[int] = Counter()
         self._is_running = self._is_lopsided = self._was_uneven = False
@@ -153,11 +155,11 @@ class Rebalancing:
         """Start or follow an operator's request. See `Admin.rebalance` for the result."""
         request = msgspec.json.decode(arguments, type=RebalanceRequest)
         if request not in self._requests:
-            if not self._is_attentive():
+            if not self._is_result_awaited():
                 self._restart()
                 self._measured = {}
             if not request.plan and not self._is_running:
-                self._is_running, self._expected, self._cross_ms = True, {}, 0
+                self._is_running, self._expected, self._cross_machines_ms = True, {}, 0
             self._requests = dict([*self._requests.items(), (request, None)][-REQUESTS_KEPT:])
         waits = "" if self._may_move() else "waiting for an operation or a recovery to end"
         return self._requests[request] or self._document("running", waits)
@@ -182,49 +184,48 @@ class Rebalancing:
         slots = tuple(shared.in_force.connection_points)
         if slots != self._slots:
             former, self._slots, self._measured = self._slots, slots, {}
-            self._rounds = self._failures = self._resume_ms = self._cross_ms = 0
+            self._rounds = self._failures = self._resume_ms = self._cross_machines_ms = 0
             self._was_uneven = False
             self._restart()
-            if former and set(slots) - set(former) and self._is_watching():
+            if former and set(slots) - set(former) and self._may_start_run():
                 self._is_running = self._is_lopsided = True
         if (self._awaited or self._chosen) and shared.now_ms - self._progress_ms > STUCK_MS:
             self._fail(f"no client has moved for {STUCK_MS // 1000} s")
         elif not self._awaited and shared.now_ms >= self._due_ms:
-            self._then()
+            self._next_step()
 
     def _may_move(self) -> bool:
         return self._operations.is_settled and not any(map(self._shared.lost, self._shared.records.values()))
 
-    def _is_attentive(self) -> bool:
+    def _is_result_awaited(self) -> bool:
         """Return whether a run or an operator waits for the next measurement."""
         return self._is_running or None in self._requests.values()
 
-    def _is_watching(self) -> bool:
+    def _may_start_run(self) -> bool:
         """Return whether a run may start automatically."""
         shared = self._shared
         if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._resume_ms:
             return False
-        return len(shared.sessions) >= CLIENTS_MIN or max(map(self._busy, self._slots)) >= BUSY_MIN
+        return len(shared.sessions) >= CLIENTS_MIN or max(map(self._utilisation, self._slots)) >= BUSY_MIN
 
-    def _busy(self, slot: int) -> float:
+    def _utilisation(self, slot: int) -> float:
         """Return the utilisation of a connection point's process, whose slices take turns on one thread."""
         useful_us = 0.0
         for peer in self._shared.in_process_of(Peer(CONNECTION_POINT, slot)):
             if (record := self._shared.records[peer]).measured is not None:
-                useful_us += (
-                    rate((self._reports.get(peer) or record.measured_before, record.measured), "useful_us") or 0
-                )
+                earlier = self._reports.get(peer) or record.measured_before
+                useful_us += rate((earlier, record.measured), "useful_us") or 0
         return min(useful_us / 1e6, 1)
 
     def _restart(self) -> None:
         """Abandon the round. A batch in flight ends by itself."""
         self._awaited, self._chosen, self._reports, self._expected = set(), {}, {}, {}
         self._overloaded.clear()
-        self._after(0, self._begin_interval)
+        self._schedule(0, self._begin_interval)
 
-    def _after(self, delay_ms: int, step: Callable[[], None]) -> None:
+    def _schedule(self, delay_ms: int, step: Callable[[], None]) -> None:
         """Set the next step, and the number of the requests whose replies it waits for."""
-        self._due_ms, self._then = self._shared.now_ms + delay_ms, step
+        self._due_ms, self._next_step = self._shared.now_ms + delay_ms, step
         self._number = max(self._number + 1, self._shared.now_ms)  # differs from those of an earlier coordinator
 
     def _ask(self, slot: int, request: MeasureLoad | ChooseClients | ShedClients) -> None:
@@ -232,14 +233,14 @@ class Rebalancing:
         self._shared.out.append(Send(Peer(CONNECTION_POINT, slot), request))
 
     def _measure(self, step: Callable[[], None] | None = None) -> None:
-        self._after(0, step or self._plan)
+        self._schedule(0, step or self._plan)
         self._progress_ms = self._shared.now_ms
         for slot in self._slots:
             self._ask(slot, MeasureLoad(self._number))
 
     def _begin_interval(self) -> None:
         """Take a measurement only to discard it, because it covers moves or an unknown time."""
-        if self._is_attentive() or self._is_watching():
+        if self._is_result_awaited() or self._may_start_run():
             self._measure(self._await_interval)
         else:
             self._busy_since_ms = {}
@@ -248,7 +249,7 @@ class Rebalancing:
         self._reports = {peer: record.measured for peer, record in self._shared.records.items()}
         # Visiting at most 2,000 sessions a second keeps the cost of watching below 1 % of a core.
         watch_ms = max(WATCH_INTERVAL_MS, *(one.sessions // 2 for one in self._measured.values()))
-        self._after(RUN_INTERVAL_MS if self._is_attentive() else watch_ms, self._measure)
+        self._schedule(RUN_INTERVAL_MS if self._is_result_awaited() else watch_ms, self._measure)
 
     def _machines(self) -> list[tuple[int, ...]]:
         hosts = {one.slot: one.host for one in self._shared.in_force.members if one.layer == CONNECTION_POINT}
@@ -256,24 +257,28 @@ class Rebalancing:
 
     def _shares(self, busy: Mapping[int, float], tolerance: float, deviations: float = 2) -> dict[int, list[Share]]:
         measured, machines, shares = self._measured, self._machines(), {}
-        if self._shared.now_ms >= self._cross_ms:  # these shares come first, because fewer clients can fill them
+        if (
+            self._shared.now_ms >= self._cross_machines_ms
+        ):  # these shares come first, because fewer clients can fill them
             shares = plan_between(machines, measured, busy, max(tolerance, UNEVEN), deviations)
         if len(machines) > 1 and plan_shares(measured, busy, tolerance, deviations) and tolerance <= UNEVEN:
             tolerance = EVEN  # or the tolerances between and within machines would add up
         for slots in machines:
-            for donor, some in plan_shares({one: measured[one] for one in slots}, busy, tolerance, deviations).items():
-                shares.setdefault(donor, []).extend(some)
+            for donor, planned in plan_shares(
+                {one: measured[one] for one in slots}, busy, tolerance, deviations
+            ).items():
+                shares.setdefault(donor, []).extend(planned)
         return shares
 
     def _replace_overloaded(self, busy: Mapping[int, float]) -> bool:
         """Replace a connection point that fixed clients overload, so that they spread. Return whether that began."""
-        now_ms, mean = self._shared.now_ms, fmean(one.load for one in self._measured.values())
+        now_ms, mean = self._shared.now_ms, fmean(measured.load for measured in self._measured.values())
         self._busy_since_ms = {slot: self._busy_since_ms.get(slot, now_ms) for slot in busy if busy[slot] >= BUSY_MIN}
-        if now_ms < self._replace_ms or min(busy.values()) >= BUSY_MIN or not self._is_watching():
+        if now_ms < self._replace_ms or min(busy.values()) >= BUSY_MIN or not self._may_start_run():
             return False
         for slot, since_ms in self._busy_since_ms.items():
-            one, closes_port = self._measured[slot], slot > 0 and self._has_own_ports
-            would_spread = min(one.fixed, one.load - one.hottest) > LOPSIDED * mean
+            measured, closes_port = self._measured[slot], slot > 0 and self._has_own_ports
+            would_spread = min(measured.fixed, measured.load - measured.hottest) > LOPSIDED * mean
             if would_spread and busy[slot] >= OVERLOADED and now_ms - since_ms >= BUSY_MS and not closes_port:
                 with contextlib.suppress(TargetError):  # the run then ends as uneven, and names the clients
                     number = self._scaling.relocate(Peer(CONNECTION_POINT, slot))
@@ -286,23 +291,28 @@ class Rebalancing:
     def _obstacle(self) -> str:
         """Return why the load is uneven although no move is planned, or ""."""
         for slot in hot_slots(self._measured):
-            one = self._measured[slot]
-            cause = "one client causes" if one.hottest > 0.8 * one.load else f"{FIXED}, which must not move, cause"
+            measured = self._measured[slot]
+            cause = (
+                "one client causes"
+                if measured.hottest > 0.8 * measured.load
+                else f"{FIXED}, which must not move, cause"
+            )
             return f"{cause} most of the load of connection_point {slot}"
-        is_paused = self._shared.now_ms < self._cross_ms
+        is_paused = self._shared.now_ms < self._cross_machines_ms
         return "moves between machines pause, because the last ones had no effect" if is_paused else ""
 
     def _plan(self, *, is_confirmed: bool = False) -> None:
-        busy = {slot: self._busy(slot) for slot in self._slots}
+        """Act on a measurement: measure again, end the run, or ask the donors to choose clients."""
+        busy = {slot: self._utilisation(slot) for slot in self._slots}
         if self._replace_overloaded(busy):
             self._restart()
             return
         shares = self._shares(busy, EVEN if self._rounds else UNEVEN)
         self._is_lopsided = bool(self._shares(busy, LOPSIDED))
         is_confirmed |= max(busy.values()) > 0.95 and min(busy.values()) < BUSY_MIN  # a backlog grows meanwhile
-        if not self._is_attentive():
+        if not self._is_result_awaited():
             self._overloaded = Counter({slot: self._overloaded[slot] + 1 for slot in shares})
-            if not self._is_watching():
+            if not self._may_start_run():
                 self._restart()
                 return
             if max(self._overloaded.values(), default=0) < OVERLOADED_MEASUREMENTS:
@@ -310,7 +320,7 @@ class Rebalancing:
                 return
             self._is_running = True
         elif shares and not is_confirmed and not self._shares(busy, EVEN, CERTAIN):
-            self._after(CONFIRM_MS, lambda: self._measure(lambda: self._plan(is_confirmed=True)))
+            self._schedule(CONFIRM_MS, lambda: self._measure(lambda: self._plan(is_confirmed=True)))
             return
         if not shares and (obstacle := self._obstacle()):
             self._end("uneven", obstacle)
@@ -319,15 +329,15 @@ class Rebalancing:
         elif self._rounds >= ROUNDS_MAX:
             self._fail(f"the load is still shifting after {ROUNDS_MAX} rounds of moves")
         else:
-            self._after(0, self._begin_moves)
-            for slot, some in shares.items():
-                full = [one.taker for one in some if self._budgets.refusal(dict.fromkeys(shares, 0), [one.taker])]
-                self._ask(slot, ChooseClients(self._number, some, full))
+            self._schedule(0, self._begin_moves)
+            for slot, planned in shares.items():
+                full = [one.taker for one in planned if self._budgets.refusal(dict.fromkeys(shares, 0), [one.taker])]
+                self._ask(slot, ChooseClients(self._number, planned, full))
 
     def _was_undone(self) -> bool:
         """Return whether no machine or slot shows even a fifth of the last round's change in sessions."""
-        shown = [(self._sessions(slots) - before) / change for slots, (before, change) in self._expected.items()]
-        return max(shown, default=1) < 1 / 5
+        achieved = [(self._sessions(slots) - before) / change for slots, (before, change) in self._expected.items()]
+        return max(achieved, default=1) < 1 / 5
 
     def _sessions(self, slots: tuple[int, ...]) -> int:
         return sum(self._measured[slot].sessions for slot in slots)
@@ -350,25 +360,26 @@ class Rebalancing:
         if self._was_undone():
             reason = "the moves had no effect; they were abandoned, or a load balancer sent the clients back"
             if self._expected.keys() <= set(self._machines()):
-                self._cross_ms = self._pause("rebalancing between machines", reason)
+                self._cross_machines_ms = self._pause("rebalancing between machines", reason)
                 self._restart()
             else:
                 self._fail(reason)
             return
         self._rounds += 1
+        # Record the planned change for `_was_undone`: by machine if clients change machines, and otherwise by slot.
         net = {slots: change for slots in self._machines() if (change := sum(changes[slot] for slot in slots))}
         net = net or {(slot,): change for slot, change in changes.items() if change}
         self._expected = {slots: (self._sessions(slots), change) for slots, change in net.items()}
-        self._after(ANNOUNCE_MS if self._reconnects and len(self._machines()) > 1 else 0, self._shed)
+        self._schedule(ANNOUNCE_MS if self._reconnects and len(self._machines()) > 1 else 0, self._shed)
 
     def _drop_refused(self) -> str:
         """Cancel the moves to each taker whose budgets have no space for the next batches. Return a reason, or ""."""
         reason = ""
         for taker in self._slots:
             fractions = {  # less than 1, which stands for a donor that leaves
-                slot: min(one.waiting[taker], BATCH_MAX) / (self._measured[slot].sessions + 1)
-                for slot, one in self._chosen.items()
-                if taker in one.waiting
+                slot: min(chosen.waiting[taker], BATCH_MAX) / (self._measured[slot].sessions + 1)
+                for slot, chosen in self._chosen.items()
+                if taker in chosen.waiting
             }
             if refusal := self._budgets.refusal(fractions, [taker], skip=[RULES, QUOTAS], fill=NEAR_PERCENT / 100):
                 reason = refusal
@@ -379,12 +390,12 @@ class Rebalancing:
     def _shed(self) -> None:
         self._drop_refused()
         pace = self._settings.clients_per_s
-        donors = {slot: one.waiting for slot, one in self._chosen.items() if one.waiting}
+        donors = {slot: chosen.waiting for slot, chosen in self._chosen.items() if chosen.waiting}
         if not donors:
             self._chosen = {}
-            self._after(RECONNECT_MS if self._reconnects else 0, self._begin_interval)
+            self._schedule(RECONNECT_MS if self._reconnects else 0, self._begin_interval)
             return
-        self._after(0, self._shed)
+        self._schedule(0, self._shed)
         for donor, waiting in donors.items():
             taker = max(waiting, key=waiting.__getitem__)
             count = min(waiting[taker], BATCH_MAX, max(pace // len(donors), 1))
@@ -395,7 +406,7 @@ class Rebalancing:
     def _pause(self, what: str, reason: str) -> int:
         """Count and log a failure, and return when to try again."""
         now_ms = self._shared.now_ms
-        if now_ms - max(self._resume_ms, self._cross_ms) > 1000 * PAUSES_S[-1]:
+        if now_ms - max(self._resume_ms, self._cross_machines_ms) > 1000 * PAUSES_S[-1]:
             self._failures = 0
         pause_s = PAUSES_S[min(self._failures, len(PAUSES_S) - 1)]
         self._failures += 1
@@ -421,7 +432,7 @@ class Rebalancing:
         self._is_running, self._expected, self._rounds, self._moved = False, expected, 0, 0
 
     def _document(self, state: str, reason: str = "") -> dict[str, Any]:
-        total = sum(one.load for one in self._measured.values()) or 1
+        total = sum(measured.load for measured in self._measured.values()) or 1
         return {
             "state": state,
             "reason": reason,
@@ -433,7 +444,7 @@ class Rebalancing:
                 for taker, count in chosen.waiting.items()
             ],
             "connection_points": [
-                {"slot": slot, "clients": one.sessions, "load_share": round(one.load / total, 3)}
-                for slot, one in sorted(self._measured.items())
+                {"slot": slot, "clients": measured.sessions, "load_share": round(measured.load / total, 3)}
+                for slot, measured in sorted(self._measured.items())
             ],
         }

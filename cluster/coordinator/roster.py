@@ -100,7 +100,7 @@ class Roster:
         """Stop a broker process that is not a member of the cluster view."""
         record = self._shared.records.pop(peer)
         if peer.layer == CONNECTION_POINT:
-            self._shared.sessions.gone(peer.slot)
+            self._shared.sessions.remove_slot(peer.slot)
         if record.join is not None:
             self.disconnect(record.member(peer))
         self._shared.out.append(Stop(peer, record.incarnation))

@@ -288,10 +288,7 @@ class ScaleRequests:
                 raise TargetError(f"another connection point cannot open its ports: {key}: {reason}")
 
     def _taken_slots(self) -> set[Peer]:
-        """Return the slots that are still occupied by processes about to stop.
-
-        New processes cannot use these slots.
-        """
+        """Return the slots that are still occupied by processes about to stop."""
         shared = self._shared
         view = shared.in_force if shared.transition is None else shared.transition.after
         return shared.records.keys() - {member.peer for member in view.members}

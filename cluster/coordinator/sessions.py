@@ -11,6 +11,8 @@ done so. A crashed connection point's sessions stay assigned to its slot until i
 
 A connection point can hand its sessions over to others. During a handover both store the session, and the one that
 reported it last is the home. The old home deletes its copy only after the coordinator confirms the new home.
+
+A connection point that holds back an MQTT client's will sends AwaitClient, to learn when the client logs in again.
 """
 
 from __future__ import annotations
@@ -39,54 +41,54 @@ class SessionRegistry:
     """Records at which connection point each client is logged in, and which one stores its durable session."""
 
     def __init__(self) -> None:
-        self._open: dict[str, dict[int, int]] = {}  # client id -> client number -> instance, newest last
+        self._logins: dict[str, dict[int, int]] = {}  # client id -> client number -> instance, newest last
         self._homes: dict[str, list[int]] = {}  # client id -> slots, with the current home last
-        self._listed: set[int] = set()  # slots that have listed their durable sessions
+        self._listed_slots: set[int] = set()  # slots that have listed their durable sessions
         self._awaited: dict[str, dict[int, AwaitClient]] = {}  # client id -> slot that holds its will -> request
         self._by_will: dict[bytes, str] = {}  # will digest -> awaited client id, or "" if several have had that will
 
     def __len__(self) -> int:
-        return len(self._open)
+        return len(self._logins)
 
     def find(self, client_id: str) -> int | None:
         """Return the number of the client logged in with this id, or None."""
-        return next(reversed(self._open.get(client_id, {})), None)
+        return next(reversed(self._logins.get(client_id, {})), None)
 
     def find_parts(self, client_id: str) -> list[int]:
         """Return the number of the client logged in with this id, or those of all parts of a divided condition."""
         is_condition = client_id.startswith(PUBLISHER_PREFIX)
-        parts = [one for one in self._open if publisher_of(one) == client_id] if is_condition else []
+        parts = [part_id for part_id in self._logins if publisher_of(part_id) == client_id] if is_condition else []
         return [client for client in map(self.find, parts or [client_id]) if client is not None]
 
     def names(self) -> dict[int, str]:
         """Return the client id of each logged-in client, by client number."""
-        return {client: client_id for client_id, clients in self._open.items() for client in clients}
+        return {client: client_id for client_id, clients in self._logins.items() for client in clients}
 
     def close_all(self, slot: int) -> None:
         """Log out the clients of a dead connection point. Its durable sessions stay assigned to its slot."""
         for request in [waiting[slot] for waiting in self._awaited.values() if slot in waiting]:
             self.await_client(slot, AwaitClient(request.client_id, request.instance, is_over=True))
-        for client_id, sessions in list(self._open.items()):
-            for client in [client for client in sessions if slot_of(client) == slot]:
-                self._closed(client_id, client)
+        for client_id, logins in list(self._logins.items()):
+            for client in [client for client in logins if slot_of(client) == slot]:
+                self._remove_login(client_id, client)
 
-    def gone(self, slot: int) -> None:
+    def remove_slot(self, slot: int) -> None:
         """Remove a connection point that will not be replaced, together with its durable sessions."""
         self.close_all(slot)
         for client_id in [name for name, homes in self._homes.items() if slot in homes]:
-            self._not_at(client_id, slot)
-        self._listed.discard(slot)
+            self._remove_home(client_id, slot)
+        self._listed_slots.discard(slot)
 
-    def homes(self, slot: int) -> int:
+    def durable_count_at(self, slot: int) -> int:
         """Return the number of durable sessions that this connection point owns."""
         return sum(homes[-1] == slot for homes in self._homes.values())
 
     @property
-    def durable(self) -> int:
+    def durable_count(self) -> int:
         """The number of known durable sessions."""
         return len(self._homes)
 
-    def home(self, slot: int, query: FindHome, slots: Iterable[int]) -> int:
+    def find_or_assign_home(self, slot: int, query: FindHome, slots: Iterable[int]) -> int:
         """Return the connection point that owns a client's durable session.
 
         A session without an owner is assigned to `slot`, the connection point that asks. Returns -1 if the home is
@@ -98,37 +100,37 @@ class SessionRegistry:
 
     def knows_all(self, slots: Iterable[int]) -> bool:
         """Return whether all these connection points have listed their durable sessions."""
-        return self._listed.issuperset(slots)
+        return self._listed_slots.issuperset(slots)
 
-    def kept_at(self, client_id: str) -> list[int]:
+    def stored_at(self, client_id: str) -> list[int]:
         """Return the connection points that store the client's durable session: none, one, or two while it moves."""
         return list(self._homes.get(client_id, ()))
 
     def slots_of(self, client_id: str) -> set[int]:
         """Return the connection points at which the client is logged in or has a durable session."""
-        return {*map(slot_of, self._open.get(client_id, ())), *self._homes.get(client_id, ())}
+        return {*map(slot_of, self._logins.get(client_id, ())), *self._homes.get(client_id, ())}
 
-    def _not_at(self, client_id: str, slot: int) -> None:
+    def _remove_home(self, client_id: str, slot: int) -> None:
         homes = [home for home in self._homes.get(client_id, ()) if home != slot]
         if homes:
             self._homes[client_id] = homes
         else:
             self._homes.pop(client_id, None)
 
-    def durables(self, slot: int, message: DurableHomes | DurableMoved | DurableEnded) -> None:
+    def update_homes(self, slot: int, message: DurableHomes | DurableMoved | DurableEnded) -> None:
         """Record the durable sessions that a connection point has listed, received or deleted."""
         match message:
             case DurableHomes(client_ids, asked):
                 kept = {*client_ids, *asked}
                 for client_id in [name for name, homes in self._homes.items() if slot in homes and name not in kept]:
-                    self._not_at(client_id, slot)
+                    self._remove_home(client_id, slot)
                 for client_id in client_ids:
                     self._set_home(client_id, slot)
-                self._listed.add(slot)
+                self._listed_slots.add(slot)
             case DurableMoved(client_id):
                 self._set_home(client_id, slot)
             case DurableEnded(client_id):
-                self._not_at(client_id, slot)
+                self._remove_home(client_id, slot)
 
     def _set_home(self, client_id: str, slot: int) -> None:
         self._homes[client_id] = [*(home for home in self._homes.get(client_id, ()) if home != slot), slot]
@@ -137,30 +139,34 @@ class SessionRegistry:
         """Record a login or logout, and return the messages that close the client's older sessions elsewhere."""
         match message:
             case SessionOpened(client_id, client, instance):
-                sessions = self._open.setdefault(client_id, {})
-                sessions.pop(client, None)
-                if message.continues:  # an MQTT connection's instance begins with the time of its login
-                    is_outdated = any(other > instance for other in sessions.values())
-                    sessions[client] = instance
+                logins = self._logins.setdefault(client_id, {})
+                logins.pop(client, None)
+                if message.continues:
+                    # A moved MQTT connection yields to a newer login. MQTT instances are ordered by login time.
+                    is_outdated = any(other > instance for other in logins.values())
+                    logins[client] = instance
                     return [Send(Peer(CONNECTION_POINT, slot_of(client)), SessionTaken(client, False))] * is_outdated
                 # Notify all older sessions: one may have ignored an earlier notice during a client migration.
                 notices: list[Instruction] = [
                     Send(Peer(CONNECTION_POINT, slot_of(older)), SessionTaken(older, older_instance == instance))
-                    for older, older_instance in sessions.items()
+                    for older, older_instance in logins.items()
                     if slot_of(older) != slot_of(client)
                 ]
-                sessions[client] = instance
-                former = client_id if client_id in self._awaited else self._by_will.get(message.will_digest, "")
-                for slot, request in list(self._awaited.get(former, {}).items()):
-                    notices += self.await_client(slot, request, has_returned=former != client_id)
+                logins[client] = instance
+                # A device that returns under a new client id is recognised by its will.
+                awaited_id = client_id if client_id in self._awaited else self._by_will.get(message.will_digest, "")
+                for slot, request in list(self._awaited.get(awaited_id, {}).items()):
+                    notices += self.await_client(slot, request, has_returned=awaited_id != client_id)
                 return notices
             case SessionClosed(client_id, client):
-                self._closed(client_id, client)
+                self._remove_login(client_id, client)
         return []
 
     def await_client(self, slot: int, request: AwaitClient, *, has_returned: bool = False) -> list[Instruction]:
         """Return the reply if the client has logged in again, and otherwise keep the request until it does."""
-        has_returned |= any(one != request.instance for one in self._open.get(request.client_id, {}).values())
+        has_returned |= any(
+            instance != request.instance for instance in self._logins.get(request.client_id, {}).values()
+        )
         client_id, digest = request.client_id, request.will_digest
         waiting = self._awaited.pop(client_id, {})
         if (earlier := waiting.pop(slot, None)) and self._by_will.get(earlier.will_digest) == client_id:
@@ -175,8 +181,8 @@ class SessionRegistry:
             self._by_will.clear()
         return [Send(Peer(CONNECTION_POINT, slot), request)] if has_returned else []
 
-    def _closed(self, client_id: str, client: int) -> None:
-        sessions = self._open.get(client_id, {})
-        sessions.pop(client, None)
-        if not sessions:
-            self._open.pop(client_id, None)
+    def _remove_login(self, client_id: str, client: int) -> None:
+        logins = self._logins.get(client_id, {})
+        logins.pop(client, None)
+        if not logins:
+            self._logins.pop(client_id, None)

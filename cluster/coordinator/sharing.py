@@ -40,10 +40,10 @@ class Sharing:
         shared.stored.workers_by = ""
         is_small = len(shared.in_force.members) == len(DATA_LAYERS) and self.placement != "separate"
         for record in shared.records.values():
-            record.process = "stopped" if is_small else ""
+            record.process = "stopped" if is_small else ""  # slices with a common name restart in one process
 
     def process_for(self, peer: Peer, incarnation: int) -> str:
-        """Return the process for a slice's next incarnation, before that incarnation has a record."""
+        """Return the process for a slice's next incarnation, which has no record yet. "" means its own process."""
         shared, new = self._shared, f"shared-{incarnation}"
         records = shared.records
         running = [record.process for record in records.values() if record.process and record.is_running]

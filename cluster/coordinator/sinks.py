@@ -45,7 +45,7 @@ class SinkReports:
             for name, one in config.sinks.items()
         }
         self._report = SinksReport("", rows)
-        self._heard_ms = 0
+        self._reported_ms = 0
         self._retries: set[str] = set()
         self._push: tuple[Mapping[str, Any], int] | None = None
         """The web server's latest row, and when it arrived."""
@@ -62,8 +62,9 @@ class SinkReports:
             self.record_push({})
         if self._push is None:
             return {}
-        row = {"state": "connecting", **self._push[0], "kind": "push", "client_id": PUSH_CLIENT_ID}
-        if (silent_ms := self._shared.now_ms - self._push[1]) > SILENT_MS:
+        reported, reported_ms = self._push
+        row = {"state": "connecting", **reported, "kind": "push", "client_id": PUSH_CLIENT_ID}
+        if (silent_ms := self._shared.now_ms - reported_ms) > SILENT_MS:
             if not is_configured:
                 self._push = None
                 return {}
@@ -80,19 +81,18 @@ class SinkReports:
         orders = {}
         if report is not None:
             orders["retry"], self._retries = sorted(self._retries), set()
-            self._report, self._heard_ms = msgspec.convert(report, SinksReport), now_ms
+            self._report, self._reported_ms = msgspec.convert(report, SinksReport), now_ms
             self._record_queues()
-        self._heard_ms = self._heard_ms or now_ms
-        silent_ms = now_ms - self._heard_ms
+        self._reported_ms = self._reported_ms or now_ms
+        silent_ms = now_ms - self._reported_ms
         sinks: dict[str, dict[str, Any]]
         sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}
         for row, record, name in product(sinks.values(), self._shared.records.values(), BACKLOG_GAUGES):
             if value := record.counters.get(f"{name}:{row.get('client_id')}"):
                 row[name] = value
-        for row in sinks.values() if silent_ms > SILENT_MS else ():
-            if row["state"] != "disabled":
-                row |= {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}
         for row in sinks.values():
+            if silent_ms > SILENT_MS and row["state"] != "disabled":
+                row |= {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}
             missing = [repr(one) for one in row.get("conditions", ()) if one not in self._shared.stored.conditions]
             if missing and row["state"] != "disabled":
                 row["warning"] = f"there is no condition {' or '.join(missing)}, which its filter names"
@@ -101,7 +101,7 @@ class SinkReports:
     def _has_queue(self, row: Mapping[str, Any]) -> bool:
         """Return whether a durable session collects what the sink's present settings ask for."""
         client_id = self._shared.stored.sink_queues.get(row.get("signature", ""), "")
-        return bool(row.get("has_queue") or self._shared.sessions.kept_at(client_id))
+        return bool(row.get("has_queue") or self._shared.sessions.stored_at(client_id))
 
     def _record_queues(self) -> None:
         stored = self._shared.stored

@@ -31,7 +31,7 @@ SETBACK = 10
 """Each second that is not busy, or not quiet, takes this many off the count. A reset would be simpler, but then a
 compaction every few minutes would prevent a merge for ever."""
 MOVABLE_MIN = 1 / 3
-"""Times `busy_cores`, the least fraction of the work that a split must move. A low `busy_cores` thus forces a split."""
+"""A split must move at least MOVABLE_MIN * `busy_cores` of the work. A low `busy_cores` thus forces a split."""
 MOVABLE_BETTER = 1 / 2
 """Likewise, the fraction from which a split gains more than a second worker."""
 CLIENTS_PER_WORKER = 4
@@ -57,14 +57,14 @@ class Splitting:
         self._busy_ms = self._quiet_ms = self._counted_ms = 0
         self._operation = 0  # the last one whose outcome has been seen
         self._resume_ms = 0
-        self._work = self._movable_work = 0.0  # of the shared process and of its guests, since it became busy
+        self._work = self._movable_work = 0.0  # since it became busy: all work, and what a split would move
         self._quiet_mean = 0.0  # of the cores in use, since it became quiet
         self._logged: set[str] = set()
 
     def reported(self, resources: Resources | None, *, is_rebalancing: bool) -> None:
         """Count the time since the previous report of any slice, and start an operation if one is due."""
         shared, settings = self._shared, self._settings
-        passed_ms = shared.now_ms - self._counted_ms if self._counted_ms else 0
+        elapsed_ms = shared.now_ms - self._counted_ms if self._counted_ms else 0
         if shared.stored.workers_by and self._counted_ms == shared.now_ms:
             return  # with many workers, visiting all slices for each report would keep the coordinator busy
         self._counted_ms = shared.now_ms
@@ -78,19 +78,19 @@ class Splitting:
             load = 0.0 if is_rebalancing else total / len(points)
             is_quiet = resources is not None and total < quiet_cores * (len(points) - 1)
         else:
-            guests, outsiders = self._guests(), self._outsiders()
-            load = max((cores[peer] for peer in guests or (points if outsiders else ())), default=0.0)
-            is_quiet = bool(outsiders) and total < quiet_cores
-            self._count_work(shared.in_process_of(guests[0]) if guests else list(cores))
-        if is_quiet and passed_ms:
-            self._quiet_mean += (total - self._quiet_mean) * passed_ms / (self._quiet_ms + passed_ms)
-        self._busy_ms = max(self._busy_ms + passed_ms * (1 if load >= settings.busy_cores else -SETBACK), 0)
-        self._quiet_ms = max(self._quiet_ms + passed_ms * (1 if is_quiet else -SETBACK), 0)
+            to_split, to_merge = self._slices_to_split(), self._slices_to_merge()
+            load = max((cores[peer] for peer in to_split or (points if to_merge else ())), default=0.0)
+            is_quiet = bool(to_merge) and total < quiet_cores
+            self._count_work(shared.in_process_of(to_split[0]) if to_split else list(cores))
+        if is_quiet and elapsed_ms:
+            self._quiet_mean += (total - self._quiet_mean) * elapsed_ms / (self._quiet_ms + elapsed_ms)
+        self._busy_ms = max(self._busy_ms + elapsed_ms * (1 if load >= settings.busy_cores else -SETBACK), 0)
+        self._quiet_ms = max(self._quiet_ms + elapsed_ms * (1 if is_quiet else -SETBACK), 0)
         if self._busy_ms >= 1000 * settings.split_after_s:
             self._busy_ms = 0
-            subject = "each worker" if has_workers else "the shared process" if guests else "the connection point"
+            subject = "each worker" if has_workers else "the shared process" if to_split else "the connection point"
             cause = f"{subject} has been busy for {settings.split_after_s:g} s ({load:.2f} cores)"
-            if not (resources and self._grow(resources, cause)) and self._guests():
+            if not (resources and self._grow(resources, cause)) and self._slices_to_split():
                 self._split(cause)
         elif self._quiet_ms >= 1000 * settings.merge_after_s:
             self._quiet_ms = 0
@@ -98,7 +98,7 @@ class Splitting:
             if has_workers:
                 self._shrink(int(max(self._quiet_mean, total) / quiet_cores) + 1, cause)
             else:
-                self._scaling.move(outsiders, self._sizes(), MERGE, cause)
+                self._scaling.move(to_merge, self._sizes(), MERGE, cause)
 
     def _count_work(self, peers: list[Peer]) -> None:
         if not self._busy_ms:
@@ -125,7 +125,7 @@ class Splitting:
         size = max(one.measured.counters.get("resident_bytes", 0) for one in records if one.measured) or 1
         is_shared = any(one.join and one.join.shared_client_address for one in records)
         are_loops_busy = sum(map(self._work_of, shared.records)) >= present * self._settings.busy_cores / 2
-        limits = {
+        limits = {  # each possible obstacle, and the number of workers that it allows
             "the load is in threads, such as those that check passwords": MAX_COPIES * are_loops_busy,
             "no further core is usable": min(cores, MAX_COPIES),
             "too little memory is free": present + (memory * (MEMORY_FILL - fill) / size if fill < MEMORY_FILL else 0),
@@ -158,6 +158,7 @@ class Splitting:
         return False
 
     def _log_once(self, cause: str, obstacle: str) -> None:
+        """Log an obstacle, unless one that differs only in its numbers has been logged."""
         if (kind := re.sub(r"[\d,]", "", obstacle)) not in self._logged:
             self._logged.add(kind)
             self._shared.out.append(Log(f"{cause}, but {obstacle}"))
@@ -168,7 +169,7 @@ class Splitting:
         The split may be all that is needed, and only the reports that follow it can show that. A connection point
         that does most of the work gets another one at once.
         """
-        if not self._may_begin() or not self._guests():
+        if not self._may_begin() or not self._slices_to_split():
             return
         present = sizes_in(self._shared.stored.target)
         growing = [name for name, size in sizes.items() if isinstance(size, int) and size > present.get(name, size)]
@@ -185,7 +186,7 @@ class Splitting:
         elif self._movable_work < MOVABLE_MIN * self._settings.busy_cores * self._work:
             obstacle = "while the connection point does most of the work; another connection point would"
         else:
-            self._scaling.move(self._guests(), self._sizes(), SPLIT, cause)
+            self._scaling.move(self._slices_to_split(), self._sizes(), SPLIT, cause)
             return True
         self._log_once(cause, f"a split would not help {obstacle}")
         return False
@@ -220,14 +221,13 @@ class Splitting:
         # The slices of a process report at different times on the same clock, and the latest report counts.
         return {peer: max(samples[one] for one in shared.in_process_of(peer))[1] for peer in samples}
 
-    def _guests(self) -> list[Peer]:
-        """Return the slices that a split would move."""
+    def _slices_to_split(self) -> list[Peer]:
         shared = self._shared
         if shared.stored.workers_by:
             return []
         return [one for one in shared.records if one.layer != CONNECTION_POINT and len(shared.in_process_of(one)) > 1]
 
-    def _outsiders(self) -> list[Peer]:
+    def _slices_to_merge(self) -> list[Peer]:
         """Return the slices that a merge would move. There are none unless each layer has one slice."""
         shared = self._shared
         home = shared.records[shared.in_force.peers(CONNECTION_POINT)[0]].process

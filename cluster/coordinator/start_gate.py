@@ -33,7 +33,7 @@ FAILURES_MAX = 3
 
 
 class StartGate:
-    """Decides when `SharedState.holds_publishers` ends. It never begins again.
+    """Decides when publishers are admitted (`SharedState.holds_publishers`). An open gate never closes.
 
     Args:
         awaited: Which of SINKS and UPLINK the launcher runs, or None to continue a predecessor's start, if any.
@@ -56,7 +56,7 @@ class StartGate:
         self.opened_ms = 0
 
     def state(self) -> dict[str, Any]:
-        """Return the receivers for which publishers wait, and those that the start did not wait for to the end."""
+        """Return the receivers for which publishers wait, and those that were not ready when the gate opened."""
         holds = self._shared.holds_publishers
         return {"holds": holds, "waiting": list(self._missing()) if holds else [], "missed": self.missed}
 
@@ -81,10 +81,10 @@ class StartGate:
         missing = {"the uplink": True} if self.awaits_uplink else {}
         versions = [record.conditions_version for record in shared.records.values() if record.accepts_clients]
         are_edits_applied = min(versions, default=0) >= shared.stored.conditions_version
-        for name, one in shared.stored.conditions.items():
-            is_ready = one.state == "running" and all(map(shared.sessions.kept_at, part_ids(one)))
-            is_ready &= are_edits_applied or not one.first_receives
-            if not is_ready and not one.is_stopped and one.kind != "shared":
+        for name, condition in shared.stored.conditions.items():
+            is_ready = condition.state == "running" and all(map(shared.sessions.stored_at, part_ids(condition)))
+            is_ready &= are_edits_applied or not condition.first_receives
+            if not is_ready and not condition.is_stopped and condition.kind != "shared":
                 missing[f"condition {name}"] = True
         for name, row in self._sinks.answer()["sinks"].items() if self._awaits_sinks else ():
             if row["state"] != "disabled" and not row["has_queue"]:

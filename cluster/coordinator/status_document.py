@@ -74,7 +74,7 @@ class StatusDocument:
             "workers": len(workers),
             "lost": sum(row["state"] == "lost" for row in members),
             "sessions": len(shared.sessions),
-            "durable_sessions": shared.sessions.durable,
+            "durable_sessions": shared.sessions.durable_count,
             "recovery": None if recovery is None else self._recovery(recovery),
             "recovered": self._recoveries.recovered,
             "recoveries": self._recoveries.recoveries,

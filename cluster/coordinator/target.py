@@ -69,11 +69,12 @@ def target_of(view: View) -> Target:
     """Return the scaling target that leaves the cluster as it is in this view."""
     grid: Grid = []
     unplaced = set(view.matchers)
+    # A matcher that is listed in several copies stays in the first, with the serving copies taking precedence.
     for copy in (*(view.copies[index] for index in view.serving), *view.copies):
         if own := sorted(unplaced.intersection(copy.matchers)):
             grid.append(own)
             unplaced.difference_update(own)
-    for slot in sorted(unplaced):
+    for slot in sorted(unplaced):  # a matcher that is in no copy joins the smallest
         insort(min(grid, key=len), slot)
     return Target(slots_of(view), grid)
 
@@ -91,9 +92,9 @@ def layer_counts(counts: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def check_count(name: str, count: object) -> int:
-    most = MAX_COPIES if name in (COPIES, WORKERS) else MAX_SLOTS
-    if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= most:
-        raise TargetError(f"{name} is {count!r}; expected a whole number from 1 to {most}")
+    limit = MAX_COPIES if name in (COPIES, WORKERS) else MAX_SLOTS
+    if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= limit:
+        raise TargetError(f"{name} is {count!r}; expected a whole number from 1 to {limit}")
     return count
 
 
@@ -140,7 +141,7 @@ def wanted_target(
     for name, layer in PLURALS.items():
         for slots in grids[layer]:
             del slots[sizes[name] :]
-            slots += _take_free(layer, held, sizes[name] - len(slots))
+            slots += _reserve_slots(layer, held, sizes[name] - len(slots))
     if not isinstance(replaced, list | tuple):
         raise TargetError(f"replace is {replaced!r}; expected a list of [layer, slot]")
     # Replacing comes after resizing, so a slice that the request removes anyway is reported as not in the cluster.
@@ -156,7 +157,7 @@ def wanted_target(
             raise TargetError(f"{layer} {slot} is not in the cluster; its slots are {known}")
         # The replacement joins the same row, which keeps a matcher's copy at its size.
         row.remove(slot)
-        row += _take_free(layer, held, 1)
+        row += _reserve_slots(layer, held, 1)
     return Target({layer: sorted(chain(*grid)) for layer, grid in grids.items()}, [*map(sorted, grids[MATCHER])])
 
 
@@ -174,9 +175,9 @@ def worker_target(points: Mapping[int, Collection[Peer]], held: set[Peer]) -> Ta
     for layer in DATA_LAYERS[1:]:
         chosen = slots[layer] = []
         for point in sorted(points):
-            first = chosen[-1] + 1 if chosen else 0
-            own = [peer.slot for peer in points[point] if peer.layer == layer and peer.slot >= first]
-            chosen += sorted(own)[:1] or _take_free(layer, held, 1, first)
+            lowest_allowed = chosen[-1] + 1 if chosen else 0
+            reusable = [peer.slot for peer in points[point] if peer.layer == layer and peer.slot >= lowest_allowed]
+            chosen += sorted(reusable)[:1] or _reserve_slots(layer, held, 1, lowest_allowed)
     return Target(slots, [[slot] for slot in slots[MATCHER]], by_position(slots))
 
 
@@ -185,15 +186,15 @@ def by_position(slots: Slots) -> tuple[Worker, ...]:
     return tuple(zip(*([Peer(layer, slot) for slot in slots[layer]] for layer in DATA_LAYERS), strict=False))
 
 
-def _take_free(layer: str, held: set[Peer], count: int, first: int = 0) -> list[int]:
+def _reserve_slots(layer: str, held: set[Peer], count: int, first: int = 0) -> list[int]:
     """Return the `count` lowest free slots and add them to `held`. Raises TargetError if too few are free."""
-    found = list(islice((slot for slot in range(first, MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
-    if len(found) < count:
+    free = list(islice((slot for slot in range(first, MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
+    if len(free) < count:
         raise TargetError(
             f"all {MAX_SLOTS + 1} slots of the {layer}s are taken; retry after the leaving slices have stopped"
         )
-    held.update(Peer(layer, slot) for slot in found)
-    return found
+    held.update(Peer(layer, slot) for slot in free)
+    return free
 
 
 def next_view(
@@ -213,34 +214,39 @@ def next_view(
         full: The slots of connection points that must stay because they still have clients.
         groups: The maximum number of key groups to move. Each moves in all copies at once.
     """
-    now, final = starting_tables(view.owners, wanted.grid), tables_of(owners)
+    # Both arrays hold matcher slots, with a row for each copy and a column for each key group.
+    tables, final = starting_tables(view.owners, wanted.grid), tables_of(owners)
     if len(final) < len(view.copies):
-        # After an abort, a copy that is dropped now may be the reason why a matcher has some of its final groups.
+        # After an abort, a matcher may already hold final groups through a copy that is now dropped. They need no move.
         in_place = np.setdiff1d(np.arange(KEY_GROUPS), moved_groups(view.owners, owners))
-        now[:, in_place] = final[:, in_place]
-    moves = _spread(now, final)
-    now[:, moves[:groups]] = final[:, moves[:groups]]
+        tables[:, in_place] = final[:, in_place]
+    moves = _order_of_moves(tables, final)
+    tables[:, moves[:groups]] = final[:, moves[:groups]]
     members = [*view.members, *newcomers]
-    if len(moves) <= groups:
-        stay = wanted.peers | {Peer(CONNECTION_POINT, slot) for slot in full}
-        members = [member for member in members if member.peer in stay]
-    if now.tobytes() == view.owners and set(members) == set(view.members):
+    if len(moves) <= groups:  # this view completes the moves, so the leaving slices can go
+        staying = wanted.peers | {Peer(CONNECTION_POINT, slot) for slot in full}
+        members = [member for member in members if member.peer in staying]
+    if tables.tobytes() == view.owners and set(members) == set(view.members):
         return None
-    return View(Epoch(epoch), tuple(sorted(members, key=lambda member: member.peer)), now.tobytes())
+    return View(Epoch(epoch), tuple(sorted(members, key=lambda member: member.peer)), tables.tobytes())
 
 
-def _spread(before: Column, after: Column) -> list[int]:
-    """Return the subscription hash buckets that change matcher, in the order in which to move them.
+def _order_of_moves(before: Column, after: Column) -> list[int]:
+    """Return the key groups that change matcher, in the order in which to move them.
 
-    The order interleaves the matchers, so that each scaling step spreads its work over them.
+    A *route* is a pair of an old and a new matcher. Every prefix of the result has about the same fraction of each
+    route's groups, so that each view spreads its work over the matchers.
     """
     differs = before != after
     groups = np.flatnonzero(differs.any(axis=0))
-    copies = differs.argmax(axis=0)[groups]
-    ways = before[copies, groups].astype(np.int64) << 16 | after[copies, groups]
-    _, first, lot, sizes = np.unique(ways, return_index=True, return_inverse=True, return_counts=True)
-    by_lot = np.argsort(lot, kind="stable")
-    place = np.empty(len(groups), np.int64)
-    place[by_lot] = np.arange(len(groups)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
-    ranked: list[int] = groups[np.lexsort((groups, first[lot], place / sizes[lot]))].tolist()
-    return ranked
+    copies = differs.argmax(axis=0)[groups]  # the first copy in which a group moves decides its route
+    routes = before[copies, groups].astype(np.int64) << 16 | after[copies, groups]
+    _, first_of_route, route_of, sizes = np.unique(routes, return_index=True, return_inverse=True, return_counts=True)
+    by_route = np.argsort(route_of, kind="stable")
+    rank_in_route = np.empty(len(groups), np.int64)
+    rank_in_route[by_route] = np.arange(len(groups)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
+    # lexsort sorts by its last key: the fraction of the route that precedes the group. The other keys break ties.
+    ordered: list[int] = groups[
+        np.lexsort((groups, first_of_route[route_of], rank_in_route / sizes[route_of]))
+    ].tolist()
+    return ordered

@@ -122,10 +122,7 @@ class SliceWatcher:
         self._newcomers.extend_deadline()
 
     def not_started(self, peer: Peer, reason: str) -> None:
-        """Handle a process that failed to start.
-
-        A replacement for a dead process is retried. Otherwise the scaling operation is aborted.
-        """
+        """Handle a failed start: retry it if it replaces a dead process, and otherwise abort the scaling operation."""
         shared = self._shared
         shared.records[peer].is_starting = False
         shared.machines.suspect(shared.records[peer].node)

@@ -1,5 +1,8 @@
 """Answers the connection points' requests for a cut of the matched output (`cluster/messages/past.py`).
 
+A *cut* is a consistent set of offsets in the exit points' logs. To take its part, an exit point sends a barrier through
+each matcher, releases all results that arrived before the barriers returned, and commits its log.
+
 A cut needs one cluster view from start to end. Otherwise a publisher could move between two exit points while one has
 answered and the other has not, and the cut would contain a publication without its predecessor. A view change or a
 recovery therefore discards all requests, and the connection points repeat them.

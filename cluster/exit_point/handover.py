@@ -53,10 +53,7 @@ class Pending(msgspec.Struct, gc=False):
     last: int
     rejected: list[tuple[int, str]]
     former: bool = False
-    """Whether this entry is a placeholder for publications still in flight at another exit point.
-
-    That is the exit point that served the publisher before it moved here.
-    """
+    """Whether this is a placeholder for publications that are still in flight at the publisher's old exit point."""
     outcome: tuple[int, int, int] = (0, 0, 0)
     """The numbers of matched, rejected and duplicate publications."""
     handed: int = 0
@@ -106,26 +103,26 @@ class Publisher:
         self.accepted_us, self.accepted, self.accepted_by = run.time_us, self.released, run.client
         return run
 
-    def rejected(self, run: Run, duplicates: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
+    def rejected(self, run: Run, duplicates: int, rejections: list[tuple[int, str]]) -> list[tuple[int, str]]:
         """Return (sequence number, reason) for each rejected publication in `run`, given the matchers' rejections.
 
         The duplicates at the start of the run keep their original outcome if it is known, because the user's permission
         may have changed since.
         """
-        begin = run.first_sequence + duplicates
-        fresh = [one for one in found if one[0] >= begin]
-        again = [one for one in found if one[0] < min(begin, self.first)]
+        first_new = run.first_sequence + duplicates
+        fresh = [one for one in rejections if one[0] >= first_new]
+        repeated = [one for one in rejections if one[0] < min(first_new, self.first)]
         if duplicates and self.refused:
-            reasons = dict(found)
-            again += [
+            reasons = dict(rejections)
+            repeated += [
                 (sequence, reasons.get(sequence, REFUSED_BEFORE))
                 for sequence in self.refused
-                if run.first_sequence <= sequence < begin
+                if run.first_sequence <= sequence < first_new
             ]
         if fresh:
             self.refused = array("Q", [sequence for sequence in self.refused if sequence > run.settled])
             self.refused.extend(sequence for sequence, _ in fresh)
-        return again + fresh
+        return repeated + fresh
 
 
 Waiting = tuple[PublisherKey, Publisher, Pending]
@@ -148,17 +145,19 @@ class Handover:
         self._slot = slot
         self._after = after
         self._publishers = publishers
-        self._hands_over = reroutes(view, after, EXIT_POINT)
-        former = slot in view.exit_points
-        self.released = not former
+        self._routes_change = reroutes(view, after, EXIT_POINT)
+        was_member = slot in view.exit_points
+        self.released = not was_member
         """Whether this exit point has forwarded all publications from before the membership change."""
         connection_points = {*view.connection_points, *after.connection_points}
         # A view change with identical members and owners serves to flush the messages in flight.
         only_flushes = view.members == after.members and view.owners == after.owners
-        parts = self._hands_over or only_flushes or view.connection_points != after.connection_points
-        self._unended = connection_points if former and parts else set()
-        self._handed_over = not former
-        self._unheard = set(view.exit_points) - {slot} if self._hands_over and slot in after.exit_points else set()
+        needs_epoch_end = self._routes_change or only_flushes or view.connection_points != after.connection_points
+        self._awaited_connection_points = connection_points if was_member and needs_epoch_end else set()
+        self._handed_over = not was_member
+        self._awaited_exit_points = (
+            set(view.exit_points) - {slot} if self._routes_change and slot in after.exit_points else set()
+        )
         self._keys: deque[PublisherKey] | None = None  # publishers still to be copied
         self._ready = False
         self._changed: dict[PublisherKey, None] = {}  # publishers that changed after being copied
@@ -168,7 +167,7 @@ class Handover:
     @property
     def taken(self) -> bool:
         """Whether all other exit points have finished sending their publishers' state."""
-        return not self._unheard
+        return not self._awaited_exit_points
 
     def _follower(self, key: PublisherKey) -> int | None:
         follower = exit_point_from(self._after, key[0], key[2])
@@ -177,12 +176,12 @@ class Handover:
     def begin(self, out: list[Instruction]) -> None:
         """Start sending the state of the publishers that move away to their new exit points."""
         if self._keys is None:
-            self._keys = deque(self._publishers if self._hands_over and not self.released else ())
+            self._keys = deque(self._publishers if self._routes_change and not self.released else ())
             self.step(out)
 
     def touched(self, key: PublisherKey) -> None:
         """Mark a publisher's state as changed, so that it is sent to its new exit point again."""
-        if self._hands_over and not self.released:
+        if self._routes_change and not self.released:
             self._changed[key] = None
 
     def step(self, out: list[Instruction]) -> bool:
@@ -199,8 +198,8 @@ class Handover:
             states.setdefault(follower, []).append(_state(key, publisher, 0))
             if publisher.pending:
                 self._changed[key] = None
-        for slot, some in states.items():
-            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, some, False)))
+        for slot, batch in states.items():
+            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, False)))
         if not self._keys:
             self._ready = True
             out.append(Send(COORDINATOR_PEER, Ready(self.epoch, 0, 0)))
@@ -212,18 +211,15 @@ class Handover:
         Call this once all publications of the old cluster view have been passed on for delivery.
         """
         self.released = True
-        if self._hands_over:
-            self._part(out)
-        for slot in sorted(self._unended):
+        if self._routes_change:
+            self._remove_departing(out)
+        for slot in sorted(self._awaited_connection_points):
             out.append(Send(Peer(CONNECTION_POINT, slot), EpochEnd(self.epoch)))
-        if not self._unended:
+        if not self._awaited_connection_points:
             self._hand_over(out)
 
-    def _part(self, out: list[Instruction]) -> None:
-        """Remove the publishers that are moving to other exit points.
-
-        Any state that has changed since it was sent to the new exit point is sent again.
-        """
+    def _remove_departing(self, out: list[Instruction]) -> None:
+        """Remove the publishers that move away, and resend each state that has changed since it was copied."""
         states: dict[int, list[PublisherState]] = {}
         for key in list(self._publishers):
             follower = self._follower(key)
@@ -235,21 +231,21 @@ class Handover:
                 states.setdefault(follower, []).append(_state(key, publisher, len(publisher.pending)))
             if publisher.pending:
                 self.departed[key] = publisher
-        for slot, some in sorted(states.items()):
-            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, some, False)))
+        for slot, batch in sorted(states.items()):
+            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, False)))
 
     def epoch_ended(self, connection_point: int, out: list[Instruction]) -> None:
         """Record that a connection point has received all notifications sent under the old cluster view."""
-        self._unended.discard(connection_point)
-        if not self._unended and self.released:
+        self._awaited_connection_points.discard(connection_point)
+        if not self._awaited_connection_points and self.released:
             self._hand_over(out)
 
     def _hand_over(self, out: list[Instruction]) -> None:
-        """Notify the other exit points that this one has handed over all its departing publishers."""
+        """Notify the other exit points that all departing publishers have been handed over."""
         if self._handed_over:
             return
         self._handed_over = True
-        if self._hands_over:
+        if self._routes_change:
             for slot in self._after.exit_points:
                 if slot != self._slot:
                     out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, [], True)))
@@ -269,25 +265,19 @@ class Handover:
             coming.covered = max(coming.covered, state.covered)
             coming.pending.extend(Pending(1, 0, 0, [], former=True) for _ in range(state.pending))
         if message.last:
-            self._unheard.discard(slot)
-            if not self._unheard:
+            self._awaited_exit_points.discard(slot)
+            if not self._awaited_exit_points:
                 came, self._coming = self._coming, {}
                 self._publishers.update(came)
                 return came
         return {}
 
     def coming_or_departed(self, key: PublisherKey) -> Publisher:
-        """Return the state of a publisher that is being handed over to or from this exit point.
-
-        The publisher must have publications that await acknowledgement.
-        """
+        """Return the state of an arriving or departed publisher, which must have unacknowledged publications."""
         return self._coming[key] if key in self._coming else self.departed[key]
 
     @property
     def finished(self) -> bool:
-        """Whether the handover is complete in both directions.
-
-        This includes acknowledging all publications of the publishers that moved away.
-        """
+        """Whether all state has been sent and received, and the departed publishers have all their acknowledgements."""
         departing = any(publisher.pending for publisher in self.departed.values())
         return self._handed_over and self.taken and not departing

@@ -529,10 +529,7 @@ class ExitPoint:
             self._out.append(ReadOutput(epoch, tuple(self._view.exit_points)))
 
     def _adopt(self, view: View) -> None:
-        """Take over and commit the on-disk logs of exit points that were removed.
-
-        Only the exit point with the lowest slot does this.
-        """
+        """Take over and commit the on-disk logs of removed exit points, if this one has the lowest slot."""
         if self._written is not None and view.exit_points and self._slot == min(view.exit_points):
             self._out.append(AdoptOutput(tuple(view.exit_points)))
 

@@ -25,10 +25,7 @@ Key = tuple[str, int]
 
 
 class WrittenMarks:
-    """The last sequence number written to the on-disk log for each publisher.
-
-    The publishers are ordered from least to most recently written.
-    """
+    """Each publisher's last sequence number in the on-disk log, from the least to the most recently written."""
 
     def __init__(self, upto: Mapping[Key, int] | None = None) -> None:
         self.upto: OrderedDict[Key, int] = OrderedDict(upto or {})
@@ -81,6 +78,7 @@ class WrittenMarks:
                 self.unmatched.pop(key, None)  # fast path for a device's matched reading
                 continue
             ranges = self.unmatched.get(key) or Ranges()
+            # The gaps between the run's hits are unmatched. `shift` converts a batch position to a sequence number.
             shift = run.first_sequence - first
             decided = first + run.skipped
             if run.since:

@@ -75,10 +75,7 @@ class HitColumns(Protocol):
 
 
 Found = dict[int, tuple[bytes, dict[int, bytes]]]
-"""The matched publications of a batch, by their position in the batch.
-
-Each value is (payload, matching subscription numbers by client).
-"""
+"""For each matched publication, by batch position: (payload, matching subscription numbers by client)."""
 
 
 def merge(answers: Sequence[HitColumns]) -> Found:

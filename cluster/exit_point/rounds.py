@@ -61,22 +61,22 @@ class OpenRounds:
             self._open(Round(list(map(runs.__getitem__, matched)), list(tokens), len(parts)))
             return
         # A connection point that confirms nothing must not delay the readings that it did not receive.
-        receivers = [0] * len(runs)
+        receivers = [0] * len(runs)  # for each reading, a bitmask of the connection points that receive it
         for bit, part in enumerate(parts):
             for at in part.runs:
                 receivers[at] |= 1 << bit
         rounds: defaultdict[int, Round] = defaultdict(lambda: Round([], [], 0))
         for at, token in zip(matched, tokens, strict=True):
-            one = rounds[receivers[at]]
-            one.runs.append(runs[at])
-            one.tokens.append(token)
-        for bits, one in rounds.items():
-            one.waits = bits.bit_count()
-            self._open(one)
+            round_ = rounds[receivers[at]]
+            round_.runs.append(runs[at])
+            round_.tokens.append(token)
+        for bits, round_ in rounds.items():
+            round_.waits = bits.bit_count()
+            self._open(round_)
 
-    def _open(self, one: Round) -> None:
-        self.by_token |= dict.fromkeys(one.tokens, one)
-        self._by_publisher |= {run.publisher: one for run in one.runs}
+    def _open(self, round_: Round) -> None:
+        self.by_token |= dict.fromkeys(round_.tokens, round_)
+        self._by_publisher |= {run.publisher: round_ for run in round_.runs}
 
     def confirm(self, tokens: list[int]) -> list[int]:
         """Record the rounds that a connection point has confirmed whole, and return the rest of its tokens."""
@@ -85,20 +85,22 @@ class OpenRounds:
             self._confirm(first)
             return []
         rounds, incomplete = list(map(self.by_token.get, tokens)), set()
-        for one, count in Counter(rounds).items():
-            if one is not None and count == len(one.tokens):
-                self._confirm(one)
+        for round_, count in Counter(rounds).items():
+            if round_ is not None and count == len(round_.tokens):
+                self._confirm(round_)
                 continue
-            incomplete.add(one)
-            if one is not None:
-                self._split(one)
-        return [token for token, one in zip(tokens, rounds, strict=True) if one in incomplete] if incomplete else []
+            incomplete.add(round_)
+            if round_ is not None:
+                self._split(round_)
+        return (
+            [token for token, round_ in zip(tokens, rounds, strict=True) if round_ in incomplete] if incomplete else []
+        )
 
-    def _confirm(self, one: Round) -> None:
-        one.waits -= 1
-        if not one.waits:
-            self._close(one)
-            self._settlement.acknowledge_readings(one.runs, MATCHED)
+    def _confirm(self, round_: Round) -> None:
+        round_.waits -= 1
+        if not round_.waits:
+            self._close(round_)
+            self._settlement.acknowledge_readings(round_.runs, MATCHED)
 
     def split_for(self, runs: Iterable[Run]) -> None:
         """Split the rounds that hold an earlier reading from the publishers of `runs`."""
@@ -116,13 +118,13 @@ class OpenRounds:
         self.by_token.clear()
         self._by_publisher.clear()
 
-    def _split(self, one: Round) -> None:
-        self._close(one)
-        for run, token in zip(one.runs, one.tokens, strict=True):
-            self._track(run, token, one.waits)
+    def _split(self, round_: Round) -> None:
+        self._close(round_)
+        for run, token in zip(round_.runs, round_.tokens, strict=True):
+            self._track(run, token, round_.waits)
 
-    def _close(self, one: Round) -> None:
+    def _close(self, round_: Round) -> None:
         by_token, by_publisher = self.by_token, self._by_publisher
-        for token, run in zip(one.tokens, one.runs, strict=True):
+        for token, run in zip(round_.tokens, round_.runs, strict=True):
             del by_token[token]
             by_publisher.pop(run.publisher, None)

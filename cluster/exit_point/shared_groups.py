@@ -93,9 +93,14 @@ def _choose(
                 kept[client].append(number)
     for matching in groups.values():
         key = keys.get(matching[0][2].per)
-        own = draw if key is None else _mixed(crc32(key))
+        group_draw = draw if key is None else _mixed(crc32(key))
         *_, chosen = max(
-            (result is None or _takes(member, result), member.is_connected, _mixed(own ^ member.name), member.name)
+            (
+                result is None or _takes(member, result),
+                member.is_connected,
+                _mixed(group_draw ^ member.name),
+                member.name,
+            )
             for _, _, member in matching
         )
         # A migrating durable session exists at two connection points under one name, and both need the publication.
@@ -172,7 +177,7 @@ def _keys_of_hits(
     convert: Callable[[Key | None], int],
 ) -> Column:
     """Return the converted key of each hit, or 0 if its member has no `per`. A key is computed once per publication."""
-    found = np.zeros(len(place), U64)
+    keys = np.zeros(len(place), U64)
     numbers = {"": 0}
     per = np.array([numbers.setdefault(one.per, len(numbers)) for one in listed])[member]
     hits = np.flatnonzero(per)
@@ -183,8 +188,8 @@ def _keys_of_hits(
         places, members = place[hits[first]], member[hits[first]].tolist()
         cases = zip(members, payloads(places), run_of[places].tolist(), strict=True)
         values = [convert(_key(listed[one].per, payload, runs[run].publisher)) for one, payload, run in cases]
-        found[hits] = np.array(values, U64)[index]
-    return found
+        keys[hits] = np.array(values, U64)[index]
+    return keys
 
 
 def _key(per: str, payload: bytes, publisher: str) -> Key | None:

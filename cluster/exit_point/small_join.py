@@ -41,27 +41,27 @@ def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[i
             return matched, [NotificationShare(clients[0] >> SESSION_BITS, list(matched), columns)]
     if size > MERGED_MAX:
         return None
-    found = merge(answers)
+    merged = merge(answers)  # batch position -> (payload, packed subscription numbers by client)
     if members := members_of(answers):
-        keep_one_member(runs, found, members)
-    places = sorted([place for place, (_, clients) in found.items() if clients and place not in skipped])
+        keep_one_member(runs, merged, members)
+    positions = sorted([position for position, (_, clients) in merged.items() if clients and position not in skipped])
     rows: defaultdict[int, list[int]] = defaultdict(list)
-    for place in places:
-        for client in found[place][1]:
-            rows[client].append(place)
-    parts = [_part(runs, found, slot, list(clients), rows) for slot, clients in groupby(sorted(rows), slot_of)]
-    return _located(runs, places)[0], parts
+    for position in positions:
+        for client in merged[position][1]:
+            rows[client].append(position)
+    parts = [_part(runs, merged, slot, list(clients), rows) for slot, clients in groupby(sorted(rows), slot_of)]
+    return _located(runs, positions)[0], parts
 
 
 def _part(
-    runs: list[Run], found: Found, slot: int, clients: list[int], rows: dict[int, list[int]]
+    runs: list[Run], merged: Found, slot: int, clients: list[int], rows: dict[int, list[int]]
 ) -> NotificationShare:
     """Build the notifications for one connection point. `rows` maps each client to its batch positions."""
-    notified = [place for client in clients for place in rows[client]]
-    numbers = [found[place][1][client] for client in clients for place in rows[client]]
-    places = sorted(set(notified))
-    payloads = [found[place][0] for place in places]
-    matched, run, sequence = _located(runs, places)
+    notified = [position for client in clients for position in rows[client]]
+    numbers = [merged[position][1][client] for client in clients for position in rows[client]]
+    positions = sorted(set(notified))
+    payloads = [merged[position][0] for position in positions]
+    matched, run, sequence = _located(runs, positions)
     columns = (
         run,
         sequence,
@@ -69,33 +69,33 @@ def _part(
         b"".join(payloads),
         pack(UINT32, [client & SESSION_MASK for client in clients]),
         pack(UINT32, [len(rows[client]) for client in clients]),
-        pack(UINT32, map(partial(bisect_left, places), notified)),
+        pack(UINT32, map(partial(bisect_left, positions), notified)),
         pack(UINT32, [len(one) // 4 for one in numbers]),
         b"".join(numbers),
     )
     return NotificationShare(slot, list(matched), columns)
 
 
-def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:
+def _located(runs: list[Run], positions: list[int]) -> tuple[dict[int, int], bytes, bytes]:
     """Look up the origin of the publications at these positions in a batch.
 
     Returns (publication count per run, run indexes, sequence numbers).
     """
-    if sum(map(_count, runs)) == len(runs):
-        sequences = [runs[place].first_sequence for place in places]
-        return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)
+    if sum(map(_count, runs)) == len(runs):  # each run has one publication, so a position is also a run's index
+        sequences = [runs[position].first_sequence for position in positions]
+        return dict.fromkeys(positions, 1), pack(UINT32, range(len(positions))), pack(UINT64, sequences)
     if len(runs) == 1:
-        sequence = pack(UINT64, map(runs[0].first_sequence.__add__, places))
-        return {0: len(places)} if places else {}, bytes(4 * len(places)), sequence
+        sequence = pack(UINT64, map(runs[0].first_sequence.__add__, positions))
+        return {0: len(positions)} if positions else {}, bytes(4 * len(positions)), sequence
     firsts = list(accumulate(map(_count, runs), initial=0))
     matched: dict[int, int] = {}
     run: list[int] = []
     sequences = []
-    for place in places:
-        at = bisect_right(firsts, place) - 1
+    for position in positions:
+        at = bisect_right(firsts, position) - 1
         matched[at] = matched.get(at, 0) + 1
         run.append(len(matched) - 1)
-        sequences.append(runs[at].first_sequence + place - firsts[at])
+        sequences.append(runs[at].first_sequence + position - firsts[at])
     return matched, pack(UINT32, run), pack(UINT64, sequences)
 
 

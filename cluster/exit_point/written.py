@@ -42,6 +42,7 @@ class Written:
         self._number = 0
         self._synced = 0  # the number of the last write that is durable
         self.state = OutputState(0, 0, 0, 0, False, 0)
+        # Both queues hold (number of the write, acknowledgement, sequence numbers to reject if the write fails).
         self._waiting: deque[tuple[int, Waiting, list[int]]] = deque()
         self._owed: deque[tuple[int, Waiting, list[int]]] = deque()  # apart, because each failure scans `_waiting`
         self._queues_at: dict[int, frozenset[int]] = {}
@@ -90,10 +91,7 @@ class Written:
         self._owed.clear()
 
     def covered(self, run: Run) -> int:
-        """Return a publisher's last sequence number that is already on disk or acknowledged.
-
-        This is used when the exit point first sees the publisher.
-        """
+        """Return the last sequence number that is on disk or acknowledged, for a publisher that is new here."""
         return max(self._marks.upto.get((run.publisher, run.instance), 0), run.settled)
 
     def undelivered(self, runs: Sequence[Run]) -> set[int]:
@@ -135,10 +133,10 @@ class Written:
             rows -= self._written_before(runs, found, skips)
             if not rows:
                 return None
-        kept: list[MatchedRun] = []
+        matched_runs: list[MatchedRun] = []
         sync = self.has_store
         for run, publisher, skip in zip(runs, publishers, skips, strict=True):
-            kept.append(
+            matched_runs.append(
                 MatchedRun(
                     run.publisher,
                     run.instance,
@@ -153,10 +151,10 @@ class Written:
             )
             publisher.covered = max(publisher.covered, run.last_sequence)
             sync |= run.stored
-        return self._numbered(Matched(epoch, rows, kept, hits_of(answers)), sync=sync)
+        return self._numbered(Matched(epoch, rows, matched_runs, hits_of(answers)), sync=sync)
 
     def takes_round(self, runs: Sequence[Run]) -> bool:
-        """Return whether `append_round` can write these device readings: none waits for a sync or may be written."""
+        """Return whether `append_round` can write these device readings: none needs a sync or has a watermark."""
         if self.has_store or any(map(_is_stored, runs)):
             return False
         return not self._marks or self._marks.upto.keys().isdisjoint(map(_key_of, runs))
@@ -167,13 +165,13 @@ class Written:
         if not hits:
             return []
         rows = len(hits[0].matched) // 4 if len(hits) == 1 else len(matched_places(hits))
-        kept = [
+        matched_runs = [
             MatchedRun(
                 run.publisher, run.instance, run.first_sequence, 1, 0, run.time_us, run.published_us, 0, run.settled
             )
             for run in runs
         ]
-        return [self._numbered(Matched(results[0].epoch, rows, kept, hits), sync=False)]
+        return [self._numbered(Matched(results[0].epoch, rows, matched_runs, hits), sync=False)]
 
     def _numbered(self, matched: Matched, *, sync: bool) -> AppendOutput:
         self._number += 1
@@ -231,8 +229,9 @@ class Written:
         kept: deque[tuple[int, Waiting, list[int]]] = deque()
         for number, waiting, sequences in self._waiting:
             if number == event.number:
-                if not any(one[:2] == waiting[0][:2] and one[2] == waiting[2].last for one in event.owed):
-                    waiting[2].rejected += [(sequence, event.reason) for sequence in sequences]
+                key, _, pending = waiting
+                if not any(owed[:2] == key[:2] and owed[2] == pending.last for owed in event.owed):
+                    pending.rejected += [(sequence, event.reason) for sequence in sequences]
                     self.counters["output_overloaded"] += len(sequences)
                 done.append(waiting)
             else:

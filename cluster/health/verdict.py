@@ -155,7 +155,7 @@ class LimitUse(NamedTuple):
 
 def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault]:
     """Return the faults, or else the warnings, about the limits in a status document."""
-    found = []
+    findings = []
     for row in status.get("members", []):
         for key, percent in row.get("counters", {}).items():
             if key.startswith(LIMIT_GAUGE):
@@ -163,8 +163,8 @@ def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault
                 is_refusing = f"{REFUSING_GAUGE}{setting}:{subject}" in row["counters"]
                 if (use := LimitUse(setting, subject, percent, is_refusing)).is_fault == are_faults:
                     text = f"{use.text} at {row['layer']} {row['slot']}"
-                    found.append(Fault("broker", setting, "problem", text, use.advice))
-    return found
+                    findings.append(Fault("broker", setting, "problem", text, use.advice))
+    return findings
 
 
 def faults_of(flows: Iterable[Flow], max_cut_s: float | None = None) -> list[Fault]:
@@ -280,9 +280,8 @@ def broker_faults(status: Mapping[str, Any], losses_s: Mapping[str, float]) -> l
         losses_s: How long ago each counter of LOSSES last rose.
     """
     members = {f"{row['layer']} {row['slot']}": row for row in status.get("members", [])}
-    gauges = {"coordinator": status.get("coordinator", {})} | {
-        name: row.get("counters", {}) for name, row in members.items()
-    }
+    gauges = {"coordinator": status.get("coordinator", {})}
+    gauges |= {name: row.get("counters", {}) for name, row in members.items()}
     faults = []
     details = "`kittiwake status -v` shows the processes"
     if status["state"] != "serving":
@@ -365,9 +364,9 @@ def skipped_by_condition(heartbeats: Iterable[Mapping[str, int]]) -> dict[str, S
 def _skip_warnings(status: Mapping[str, Any]) -> list[Fault]:
     advice = "compare its rule with the attributes of the readings; the log has an example"
     return [
-        Fault("condition", name, "problem", f"condition {name} has skipped every reading: {one.reason}", advice)
-        for name, one in skipped_by_condition(row.get("counters", {}) for row in status.get("members", [])).items()
-        if one.are_all
+        Fault("condition", name, "problem", f"condition {name} has skipped every reading: {skipped.reason}", advice)
+        for name, skipped in skipped_by_condition(row.get("counters", {}) for row in status.get("members", [])).items()
+        if skipped.are_all
     ]
 
 
@@ -375,6 +374,6 @@ def verdict_lines(faults: Sequence[Fault], warnings: Sequence[Fault] = ()) -> li
     """Describe a verdict for a terminal."""
 
     def lines(label: str, findings: Sequence[Fault]) -> list[str]:
-        return [line for one in findings for line in (f"{label}: {one.text}", f"  next: {one.advice}")]
+        return [line for fault in findings for line in (f"{label}: {fault.text}", f"  next: {fault.advice}")]
 
     return lines("WARNING", warnings) + (lines("UNHEALTHY", faults) or ["healthy"])

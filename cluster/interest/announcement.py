@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.combine import Atoms, combine
-from cluster.language.covering import attribute_of, by_attribute, implies
+from cluster.language.covering import attribute_of, by_attribute, implies, names_of
 from cluster.language.holds import holds
 from cluster.language.leaves import Draft
-from cluster.language.normal import ABSENT, NULL, AnyAtom, Conjunction, GeoAtom, Kinds, NormalForm, OneOf, Value
+from cluster.language.normal import ABSENT, NULL, Conjunction, GeoAtom, Kinds, NormalForm, OneOf, Value
 
 CONJUNCTIONS_MAX: Final = 16
 """The maximum number of alternatives (`or` branches) in an announcement."""
@@ -35,32 +35,32 @@ class Announcement:
         is_open: Whether a reading may also have attributes that `form` does not name.
     """
 
-    __slots__ = ("_drafts", "form", "is_open", "names", "optional")
+    __slots__ = ("_alternatives", "form", "is_open", "names", "optional")
 
     def __init__(self, form: NormalForm, optional: Iterable[str] = (), *, is_open: bool) -> None:
         self.form = form
         self.is_open = is_open
-        self._drafts = [by_attribute(conjunction) for conjunction in form]
+        self._alternatives = [by_attribute(conjunction) for conjunction in form]
         self.names = frozenset(name for conjunction in form for atom in conjunction for name in names_of(atom))
         self.optional = self.names.intersection(optional)
 
     def overlaps(self, conjunction: Conjunction) -> bool:
         """Return whether an announced reading can satisfy one `or` branch of a filter."""
         tests = by_attribute(conjunction)
-        return any(self._both(draft, tests) is not None for draft in self._drafts)
+        return any(self._intersect(draft, tests) is not None for draft in self._alternatives)
 
     def misfit(self, reading: Mapping[str, object]) -> str:
         """Return why a reading is not among the announced ones, or "" if it is."""
         if not self.is_open and (others := reading.keys() - self.names):
             return f"not announced: {', '.join(sorted(others))}"
         omitted = self.optional.difference(reading)
-        failed = [
-            next((one for one in conjunction if attribute_of(one) not in omitted and not holds(one, reading)), None)
+        first_failures = [
+            next((atom for atom in conjunction if attribute_of(atom) not in omitted and not holds(atom, reading)), None)
             for conjunction in self.form
         ]
-        if None in failed or failed[0] is None:
+        if None in first_failures or first_failures[0] is None:
             return ""
-        name = attribute_of(failed[0])
+        name = attribute_of(first_failures[0])
         return f"not as announced: {name} is {repr(reading[name])[:100] if name in reading else 'missing'}"
 
     def with_values(self, values: Mapping[str, Value]) -> Announcement:
@@ -76,20 +76,21 @@ class Announcement:
         """
         conjunctions: list[Conjunction] = []
         for tests in map(by_attribute, form):
-            for draft in self._drafts:
-                if (both := self._both(draft, tests)) is not None:
+            for draft in self._alternatives:
+                if (both := self._intersect(draft, tests)) is not None:
                     conjunctions.append(tuple(atom for atoms in both.values() for atom in atoms))
             if len(conjunctions) > CONJUNCTIONS_MAX:
                 return self
         return Announcement(tuple(conjunctions), self.optional, is_open=self.is_open) if conjunctions else None
 
-    def _both(self, draft: Draft, tests: Draft) -> Draft | None:
+    def _intersect(self, draft: Draft, tests: Draft) -> Draft | None:
         """Return the AND of one announced alternative and a filter's tests, or None if they contradict."""
         both = dict(draft)
         for name, atoms in tests.items():
             is_possible = self.is_open or name in self.names
             combined = combine(name, draft.get(name, ()) + atoms) if is_possible else None
             if combined is None:
+                # No announced value passes these tests, so only a reading that omits the attribute can match.
                 if (is_possible and name not in self.optional) or not _accepts_absence(atoms):
                     return None
                 combined = (Kinds(name, ABSENT),)
@@ -102,11 +103,6 @@ class Announcement:
 
 def _accepts_absence(atoms: Atoms) -> bool:
     return all(holds(atom, {}) for atom in atoms)
-
-
-def names_of(atom: AnyAtom) -> tuple[str, ...]:
-    """Return the attributes that an atom tests."""
-    return (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
 
 
 def without(conjunction: Conjunction, names: Iterable[str]) -> Conjunction:

@@ -27,9 +27,7 @@ _EXCLUDED = -(1 << 20)
 
 
 class Box(NamedTuple):
-    """The ranges of some attributes. Two boxes overlap if their shared attributes do, and each has what the other
-    needs.
-    """
+    """Ranges by attribute. Two boxes overlap if their common ranges do, and neither lacks a needed attribute."""
 
     ranges: dict[str, tuple[float, float]]
     needed: int
@@ -107,7 +105,7 @@ class Boxes(Generic[T]):
         for name in self._entries.pop(row)[1]:
             column = self._columns[name]
             place, last = column.places.pop(row), (column.rows.pop(), column.lows.pop(), column.highs.pop())
-            if last[0] != row:
+            if last[0] != row:  # fill the gap with the last entry
                 column.rows[place], column.lows[place], column.highs[place] = last
                 column.places[last[0]] = place
             elif not column.rows:
@@ -117,6 +115,7 @@ class Boxes(Generic[T]):
         """Return the rows of the boxes that overlap this one."""
         if not self._entries:
             return []
+        # A row scores 1 for each attribute on which it overlaps the query, and must reach the needed number.
         scores = np.array(self._scores, np.int64)
         for name, (low, high) in box.ranges.items():
             if (column := self._columns.get(name)) is not None:

@@ -1,8 +1,8 @@
 """Merges the filters that want a source's readings into one small filter, for an edge or a link.
 
 The merged filter matches every announced reading that any of the filters matches. Conjunctions that another one covers
-are dropped. If the rest exceeds the limits below, similar conjunctions are replaced by their hull, so the source sends
-more than is wanted, and never less.
+are dropped. If the rest exceeds the limits below, similar conjunctions are replaced by their *hull*, one conjunction
+that covers them all. The source then sends more than is wanted, and never less.
 """
 
 from __future__ import annotations
@@ -46,17 +46,19 @@ def merged_filter(announcement: NormalForm, forms: Iterable[NormalForm]) -> Norm
         *_, groups = _groupings(conjunctions, 2 * CONJUNCTIONS_MAX)
         conjunctions = list(map(_hull, groups))
     announced = list(map(by_attribute, announcement))
-    fitting = roots(
-        tuple(atom for atom in conjunction if not all(implies(one, atom) for one in announced))
+    # Keep the conjunctions that an announced reading can match, without the tests that all such readings pass.
+    relevant = roots(
+        tuple(atom for atom in conjunction if not all(implies(branch, atom) for branch in announced))
         for conjunction in conjunctions
-        if any(intersection(one, conjunction) is not None for one in announced)
+        if any(intersection(branch, conjunction) is not None for branch in announced)
     )
-    if _fits(fitting):
-        return _sorted(fitting)
-    for groups in reversed(list(_groupings(fitting, CONJUNCTIONS_MAX))):
+    if _fits(relevant):
+        return _sorted(relevant)
+    for groups in reversed(list(_groupings(relevant, CONJUNCTIONS_MAX))):
         hulls = roots(map(_hull, groups))
         if _fits(hulls):
             return _sorted(hulls)
+    # Even a single hull is too large, so drop its longest tests.
     atoms = sorted(hulls[0], key=lambda atom: len(repr(atom)))
     while not _fits([tuple(atoms)]):
         atoms.pop()
@@ -85,14 +87,15 @@ def _groupings(conjunctions: list[Conjunction], count: int) -> Iterator[list[lis
     are separated first, because a hull loses each attribute that one of its members does not test.
     """
     drafts = list(map(by_attribute, conjunctions))
-    places = _places(drafts)
+    positions = _positions(drafts)
 
     def widest(members: list[int]) -> tuple[float, list[int], list[int]]:
         """Return the group's largest spread in one attribute, and the two halves along that attribute."""
         columns: dict[str, list[float]] = {}
         for index in members:
-            for name, place in places[index].items():
-                columns.setdefault(name, []).append(place)
+            for name, position in positions[index].items():
+                columns.setdefault(name, []).append(position)
+        # Positions differ by at most 1, so a spread above 2 gives priority to an attribute that only some members test.
         spreads = {
             name: 2 + len(column) / len(members) if len(column) < len(members) else max(column) - min(column)
             for name, column in columns.items()
@@ -103,7 +106,7 @@ def _groupings(conjunctions: list[Conjunction], count: int) -> Iterator[list[lis
         cut = -1 if spreads[name] > 1 else min(columns[name]) + spreads[name] / 2
         halves: tuple[list[int], list[int]] = [], []
         for index in members:
-            halves[places[index].get(name, -1) > cut].append(index)
+            halves[positions[index].get(name, -1) > cut].append(index)
         return spreads[name] if all(halves) else 0, *halves
 
     groups = [widest(list(range(len(drafts))))]
@@ -116,16 +119,17 @@ def _groupings(conjunctions: list[Conjunction], count: int) -> Iterator[list[lis
         groups += [widest(lower), widest(upper)]
 
 
-def _places(drafts: list[Draft]) -> list[dict[str, float]]:
+def _positions(drafts: list[Draft]) -> list[dict[str, float]]:
     """Give each conjunction a position from 0 to 1 on each attribute that it tests. Similar tests are close."""
-    places: list[dict[str, float]] = [{} for _ in drafts]
+    positions: list[dict[str, float]] = [{} for _ in drafts]
     columns: dict[str, dict[int, Atoms]] = {}
     for index, draft in enumerate(drafts):
         for name, atoms in draft.items():
             columns.setdefault(name, {})[index] = atoms
     for name, column in columns.items():
-        ranges = [found for atoms in column.values() if (found := number_range(atoms))]
+        ranges = [bounds for atoms in column.values() if (bounds := number_range(atoms))]
         if len(ranges) == len(column):
+            # Half of each range's midpoint, or of its only bound. Halving keeps the span below from overflowing.
             numbers = [sum(end / 4 for end in ends if end is not None) * (1 + (None in ends)) for ends in ranges]
         else:
             texts = list(map(repr, column.values()))
@@ -134,8 +138,8 @@ def _places(drafts: list[Draft]) -> list[dict[str, float]]:
         lowest = min(numbers)
         span = max(numbers) - lowest or 1
         for index, number in zip(column, numbers, strict=True):
-            places[index][name] = (number - lowest) / span
-    return places
+            positions[index][name] = (number - lowest) / span
+    return positions
 
 
 def _hull(drafts: Sequence[Draft]) -> Conjunction:

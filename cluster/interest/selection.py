@@ -1,5 +1,7 @@
 """Chooses which sources a subscription keeps awake: a fixed number per cell, rotated over time.
 
+A *cell* is the set of sources that have the same key under the subscription's `per`.
+
 The choice is a filter such as `station in (4, 8, 11)`, which the client adds to its subscription. The other sources are
 then unwanted, and sleep. A cell with too few chosen sources is filled at once. Otherwise a chosen source stays until
 the next rotation, so that small changes of a battery level switch nothing. A rotation prefers, in this order:
@@ -117,9 +119,9 @@ class Selection:
             if candidate is None:
                 # A source that reports the preferred attribute only in its readings is tried first, to learn the value.
                 candidate = _Candidate(card, cell, -math.inf if card.range(self._preferred) else math.inf)
-                self._learn(candidate, {**card.details, **card.fixed})
+                self._update_score(candidate, {**card.details, **card.fixed})
             if candidate.card is not card and candidate.card.details != card.details:
-                self._learn(candidate, card.details)
+                self._update_score(candidate, card.details)
             candidate.card, candidate.cell = card, cell
             identity = name, card.fixed[name]
             if self._candidates.get(identity, candidate).card.publisher != card.publisher:
@@ -133,7 +135,7 @@ class Selection:
             value = attributes.get(name)
             if value is not None and (candidate := self._candidates.get((name, value))) is not None:
                 candidate.active_s = now_s
-                self._learn(candidate, attributes)
+                self._update_score(candidate, attributes)
 
     def choose(self, now_s: float, *, sees_readings: bool = True) -> None:
         """Fill or reduce each cell to the wanted number of sources, and rotate if that is due.
@@ -145,24 +147,25 @@ class Selection:
         if rotates:
             self._rotation_s = now_s + self._rotate_s
         cells: dict[Key, list[_Candidate]] = defaultdict(list)
-        for one in self._candidates.values():
-            cells[one.cell].append(one)
-            if one.is_chosen:
-                one.released_s = now_s
-                if rotates and sees_readings and now_s - one.active_s >= self._rotate_s:
-                    one.silent_s = now_s
+        for source in self._candidates.values():
+            cells[source.cell].append(source)
+            if source.is_chosen:
+                source.released_s = now_s
+                if rotates and sees_readings and now_s - source.active_s >= self._rotate_s:
+                    source.silent_s = now_s
 
-        def rank(one: _Candidate) -> tuple[bool, float, float, float]:
-            is_suspect = one.active_s < one.silent_s > now_s - SILENT_TURNS * self._rotate_s
-            return rotates or not one.is_chosen, one.silent_s if is_suspect else -math.inf, one.score, one.released_s
+        def rank(source: _Candidate) -> tuple[bool, float, float, float]:
+            was_silent = source.silent_s > max(source.active_s, now_s - SILENT_TURNS * self._rotate_s)
+            is_replaceable = rotates or not source.is_chosen  # between rotations, the chosen sources sort first
+            return is_replaceable, source.silent_s if was_silent else -math.inf, source.score, source.released_s
 
         for members in cells.values():
-            for place, one in enumerate(sorted(members, key=rank)):
-                if place < self._count and not one.is_chosen:
-                    one.active_s = now_s
-                one.is_chosen = place < self._count
+            for position, source in enumerate(sorted(members, key=rank)):
+                if position < self._count and not source.is_chosen:
+                    source.active_s = now_s
+                source.is_chosen = position < self._count
 
-    def _learn(self, candidate: _Candidate, values: Mapping[str, Scalar | None]) -> None:
+    def _update_score(self, candidate: _Candidate, values: Mapping[str, Scalar | None]) -> None:
         value = values.get(self._preferred)
         if isinstance(value, int | float):
             candidate.score = self._sign * value

@@ -14,9 +14,7 @@ rest.
 
 
 def appearance(text: str) -> str:
-    """Return a key that is equal for look-alike strings: invisible characters are removed and whitespace is
-    collapsed.
-    """
+    """Return a key that is equal for strings that differ only in invisible characters or repeated whitespace."""
     plain = unicodedata.normalize("NFKC", text.translate(_TWINS)).translate(_TWINS)
     return " ".join("".join(sign for sign in plain if unicodedata.category(sign) not in ("Cf", "Cc")).split())
 

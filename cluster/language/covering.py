@@ -57,9 +57,9 @@ def remainders(wide: NormalForm, narrow: NormalForm) -> Iterator[Draft]:
         if steps < 0:
             yield rest
             return
-        if any(implies_all(rest, one) for one in candidates):
+        if any(implies_all(rest, candidate) for candidate in candidates):
             continue
-        overlapping = tuple(one for one in candidates if intersection(rest, one) is not None)
+        overlapping = tuple(candidate for candidate in candidates if intersection(rest, candidate) is not None)
         if overlapping:
             pending.extend((piece, overlapping[1:]) for piece in _difference(rest, overlapping[0]))
         else:
@@ -85,6 +85,11 @@ def roots(conjunctions: Iterable[Conjunction]) -> list[Conjunction]:
 def attribute_of(atom: AnyAtom) -> str:
     """Return the attribute that an atom tests. A circle or polygon is filed under its latitude."""
     return atom.latitude if isinstance(atom, GeoAtom) else atom.attribute
+
+
+def names_of(atom: AnyAtom) -> tuple[str, ...]:
+    """Return all attributes that an atom tests."""
+    return (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
 
 
 def by_attribute(conjunction: Conjunction) -> Draft:
@@ -204,10 +209,10 @@ def _implies_position(known: Draft, atom: GeoAtom) -> bool:
     # From here on the atom is a circle, which must contain a known circle or the known box. The margin keeps rounding
     # errors from giving a wrong "yes". Concentric circles need none, because only their radii are compared.
     centre, reach = (atom.centre_latitude, atom.centre_longitude), atom.metres - _MARGIN_METRES
-    for one in atoms:
-        if type(one) is Near and not one.negated and one.longitude == atom.longitude:
-            apart = metres_between(one.centre_latitude, one.centre_longitude, *centre)
-            if apart + one.metres <= (reach if apart else atom.metres):
+    for circle in atoms:
+        if type(circle) is Near and not circle.negated and circle.longitude == atom.longitude:
+            distance = metres_between(circle.centre_latitude, circle.centre_longitude, *centre)
+            if distance + circle.metres <= (reach if distance else atom.metres):
                 return True
     # The farthest point of a box is one of its corners, if the box is within 90 degrees of the centre's meridian.
     return len(corners) == 4 and all(

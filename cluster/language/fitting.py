@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from cluster.language.covering import names_of
 from cluster.language.filter import Filter
 from cluster.language.holds import kinds_of
 from cluster.language.normal import (
@@ -52,7 +53,7 @@ MAX_MISFITS = 3
 
 KINDS = (NULL, BOOL, NUMBER, STRING)
 """The value types, in the order in which `Seen.names` lists an attribute's counts."""
-_PLACES: dict[type, int] = {type(None): 0, bool: 1, int: 2, float: 2, str: 3}
+_KIND_INDEX: dict[type, int] = {type(None): 0, bool: 1, int: 2, float: 2, str: 3}
 _WORDS = {NULL: "null", BOOL: "true or false", NUMBER: "a number", STRING: "text"}
 _ALIKE = str.maketrans({"0": "o", "1": "l", "i": "l", "|": "l", "5": "s", "-": None, "_": None, ".": None, " ": None})
 """Maps commonly confused characters to one form, and removes separators."""
@@ -72,8 +73,8 @@ class Seen(msgspec.Struct, array_like=True):
         self.readings += 1
         names = self.names
         for name, value in attributes.items():
-            place = _PLACES.get(type(value))
-            if place is None:
+            index = _KIND_INDEX.get(type(value))
+            if index is None:
                 continue
             counts = names.get(name)
             if counts is None:
@@ -81,7 +82,7 @@ class Seen(msgspec.Struct, array_like=True):
                     self.more = True
                     continue
                 counts = names[name] = [0, 0, 0, 0]
-            counts[place] += 1
+            counts[index] += 1
 
     def join(self, other: Seen) -> None:
         self.readings += other.readings
@@ -161,16 +162,17 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
         fails: dict[str, int] = {}
         for atom in conjunction:
             mask = _mask(atom)
-            for name in _names(atom):
+            for name in names_of(atom):
                 wanted[name] = wanted.get(name, 0) | mask
                 if not mask & seen.kinds(name):
                     fails[name] = mask
         possible = possible or not fails
         failing.append(fails)
-    never = {name: mask for name, mask in wanted.items() if not mask & seen.kinds(name)}
-    if not never and not possible:
-        never = min(failing, key=len)
-    reported = sorted(never.items(), key=lambda one: one[0] in seen.names)[:MAX_MISFITS]
+    unfit = {name: mask for name, mask in wanted.items() if not mask & seen.kinds(name)}
+    if not unfit and not possible:
+        # Each attribute fits some conjunction, but no conjunction fits as a whole. Report the closest one.
+        unfit = min(failing, key=len)
+    reported = sorted(unfit.items(), key=lambda one: one[0] in seen.names)[:MAX_MISFITS]
     return Fit(possible, tuple(_misfit(name, mask, seen) for name, mask in reported), seen.readings)
 
 
@@ -201,10 +203,6 @@ def _mask(atom: AnyAtom) -> int:
     return NUMBER if isinstance(atom, Interval | GeoAtom) else STRING
 
 
-def _names(atom: AnyAtom) -> tuple[str, ...]:
-    return (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
-
-
 def name_like(name: str, names: Iterable[str]) -> str:
     """Suggest a correction for a misspelt name from `names`, or return "" if none is similar.
 
@@ -217,19 +215,20 @@ def name_like(name: str, names: Iterable[str]) -> str:
             return other
     skeletons = {skeleton: other for other, skeleton in known.items()}
     # difflib takes up to 1 ms per pair and blocks the connection point, so shortlist candidates by shared bigrams.
-    pieces = _pieces(own)
-    promising = heapq.nlargest(COMPARED, skeletons, lambda one: len(pieces & _pieces(one)) / (len(own) + len(one) + 1))
+    pieces = _ngrams(own)
+    promising = heapq.nlargest(COMPARED, skeletons, lambda one: len(pieces & _ngrams(one)) / (len(own) + len(one) + 1))
     near = difflib.get_close_matches(own, promising, n=1, cutoff=0.75)
     return skeletons[near[0]] if near else ""
 
 
 @lru_cache(2 * MAX_NAMES)
-def _pieces(skeleton: str) -> frozenset[str]:
+def _ngrams(skeleton: str) -> frozenset[str]:
     """Return the set of a name's characters and bigrams."""
     return frozenset((*skeleton, *map("".join, pairwise(skeleton))))
 
 
 @lru_cache(2 * MAX_NAMES)
 def _skeleton(name: str) -> str:
+    """Return a name without case, accents, separators and the differences between look-alike characters."""
     plain = unicodedata.normalize("NFKD", name).casefold()
     return "".join(one for one in plain if not unicodedata.combining(one)).translate(_ALIKE)

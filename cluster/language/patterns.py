@@ -168,11 +168,7 @@ def _like(pattern: str) -> Callable[[str], bool]:
     segments = [_Segment(piece) for piece in split_like(pattern)]
     first, last = segments[0], segments[-1]
     if len(segments) == 1:
-
-        def matches_whole(text: str) -> bool:
-            return len(text) == first.length and first.find(text, 0, len(text)) == 0
-
-        return matches_whole
+        return lambda text: len(text) == first.length and first.find(text, 0, len(text)) == 0
     middle = [segment for segment in segments[1:-1] if segment.length]
 
     def matches(text: str) -> bool:

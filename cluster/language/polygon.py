@@ -76,6 +76,7 @@ def side(x1: float, y1: float, x2: float, y2: float, x: float, y: float) -> int:
         return 1 if left > right else -1
     if (x2 == x1 or y == y1) and (y2 == y1 or x == x1):
         return 0
+    # Rounding may have changed the sign of the cross product, so compute it exactly.
     a, b = Fraction(x1), Fraction(y1)
     exact = (Fraction(x2) - a) * (Fraction(y) - b) - (Fraction(y2) - b) * (Fraction(x) - a)
     return (exact > 0) - (exact < 0)
@@ -105,6 +106,7 @@ class IndexedRing:
         """Return 1 if the point is inside the ring, 0 if it is on the ring, and -1 if it is outside."""
         if not (self.west <= x <= self.east and self.south <= y <= self.north):
             return -1
+        # Follow a ray eastwards from the point. Each edge that it crosses switches between outside and inside.
         xs, ys, location = self._xs, self._ys, -1
         for edge in self._bands[self._band(y)]:
             y1, y2 = ys[edge], ys[edge + 1]
@@ -119,7 +121,7 @@ class IndexedRing:
                 if not turn:
                     return 0
                 is_east = (turn > 0) == (y2 > y1)
-            if is_east and (y1 > y) != (y2 > y):
+            if is_east and (y1 > y) != (y2 > y):  # half-open, so that a crossing at a vertex counts once
                 location = -location
         return location
 
@@ -138,7 +140,7 @@ class Area:
         """Return whether the coordinates are valid, and inside the area or on its boundary."""
         if not geo.is_place(latitude, longitude):
             return False
-        if abs(latitude) == 90:
+        if abs(latitude) == 90:  # all longitudes meet at a pole
             return latitude in (self.south, self.north)
         if abs(longitude) == 180:
             return self._covers(-180, latitude) or self._covers(180, latitude)
@@ -152,6 +154,7 @@ class Area:
 
     def bounds(self) -> tuple[float, float, float, float]:
         """Return (south, west, north, east) of the narrowest bounding box. It crosses the date line if west > east."""
+        # The box spans all longitudes except the widest gap between the polygons.
         spans = sorted((outer.west, outer.east) for outer, _ in self._polygons)
         west, east = spans[0][0], max(end for _, end in spans)
         widest_gap, reached = 360 - (east - west), west

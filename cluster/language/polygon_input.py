@@ -51,45 +51,40 @@ def _decoded(text: str) -> object:
         raise FilterError(f"the area is not valid JSON: {error}") from error
 
 
-def _of_geojson(found: object, depth: int = 0) -> Iterator[Polygon]:
-    if not isinstance(found, Mapping) or depth > _NESTING_MAX:
+def _of_geojson(geojson: object, depth: int = 0) -> Iterator[Polygon]:
+    if not isinstance(geojson, Mapping) or depth > _NESTING_MAX:
         raise FilterError("expected a GeoJSON object with a Polygon or MultiPolygon geometry")
-    kind = str(found.get("type"))
+    kind = str(geojson.get("type"))
     if kind == "Feature":
-        yield from _of_geojson(found.get("geometry"), depth + 1)
+        yield from _of_geojson(geojson.get("geometry"), depth + 1)
     elif kind in _MEMBERS:
-        for member in _list(found.get(_MEMBERS[kind]), _MEMBERS[kind]):
+        for member in _list(geojson.get(_MEMBERS[kind]), _MEMBERS[kind]):
             yield from _of_geojson(member, depth + 1)
     elif kind in ("Polygon", "MultiPolygon"):
-        coordinates = _list(found.get("coordinates"), "coordinates")
+        coordinates = _list(geojson.get("coordinates"), "coordinates")
         for polygon in [coordinates] if kind == "Polygon" else coordinates:
             yield [[_pair(point) for point in _list(ring, "a ring")] for ring in _list(polygon, "a polygon")]
     else:
         raise FilterError(f"the GeoJSON type {kind!r:.40} has no area: use Polygon or MultiPolygon")
 
 
-def _list(found: object, name: str) -> Sequence[object]:
-    if not isinstance(found, list | tuple) or not found:
+def _list(value: object, name: str) -> Sequence[object]:
+    if not isinstance(value, list | tuple) or not value:
         raise FilterError(f"in GeoJSON, {name} must be a list that is not empty")
-    return found
+    return value
 
 
-def _pair(found: object) -> Point:
+def _pair(value: object) -> Point:
     """Return the first two numbers of a position. Further numbers, such as an altitude, are ignored."""
-    if isinstance(found, list | tuple) and len(found) >= 2:
-        first, second = found[:2]
-        if all(
-            isinstance(one, int | float) and not isinstance(one, bool) and abs(one) < 1e300 for one in (first, second)
-        ):
+    if isinstance(value, list | tuple) and len(value) >= 2:
+        first, second = value[:2]
+        if all(isinstance(x, int | float) and not isinstance(x, bool) and abs(x) < 1e300 for x in (first, second)):
             return float(first), float(second)
-    raise FilterError(f"a vertex must be a pair of numbers, not {found!r:.40}: check the nesting of the brackets")
+    raise FilterError(f"a vertex must be a pair of numbers, not {value!r:.40}: check the nesting of the brackets")
 
 
 def _checked(polygons: list[Polygon], order: str = "GeoJSON and WKT put the longitude first") -> str:
-    """Validate the polygons, and return their canonical WKT.
-
-    `order` is the hint for the error message if latitude and longitude seem swapped.
-    """
+    """Validate the polygons, and return their canonical WKT. `order` is the hint for swapped coordinates."""
     count = sum(len(ring) - 1 for polygon in polygons for ring in polygon)
     if count > VERTICES_MAX:
         raise FilterError(f"an area of {count} vertices, more than {VERTICES_MAX}: simplify it", limit=VERTICES_MAX)
@@ -135,10 +130,8 @@ def _shape_problem(ring: Ring) -> str:
 
 
 def _crossing_edge(ring: Ring) -> Point | None:
-    """Find a self-intersection in a ring. Return an endpoint of a crossing edge, or None if none is found.
-
-    The search sweeps from south to north.
-    """
+    """Return an endpoint of an edge that crosses another, or None if none is found."""
+    # Sweep from south to north. Each edge is (southern end, northern end), and `active` has those on the sweep line.
     edges = sorted(((a, b) if a[1] <= b[1] else (b, a) for a, b in pairwise(ring)), key=lambda edge: edge[0][1])
     pairs_left = _PAIRS_PER_EDGE * len(edges)
     active: list[tuple[Point, Point]] = []
@@ -151,6 +144,7 @@ def _crossing_edge(ring: Ring) -> Point | None:
         for c, d in active:
             if (c[0] <= west and d[0] <= west) or (c[0] >= east and d[0] >= east) or c in (a, b) or d in (a, b):
                 continue
+            # Two edges cross if the ends of each lie on opposite sides of the other.
             if side(*a, *b, *c) * side(*a, *b, *d) < 0 and side(*c, *d, *a) * side(*c, *d, *b) < 0:
                 return a
         active.append((a, b))

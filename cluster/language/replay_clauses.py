@@ -83,7 +83,7 @@ def split_past(text: str) -> tuple[str, Past | None]:
         return text, None
     if (second := next(clauses, None)) is not None:
         raise FilterError("a subscription has one 'since' or 'warm', not several", position=second.start())
-    since, before = (_checked(clause[name] or "", name, clause.start(name)) for name in ("since", "before"))
+    since, before = (_canonical_moment(clause[name] or "", name, clause.start(name)) for name in ("since", "before"))
     past = Past(since, before, clause["word"].lower() == "warm", bool(clause["partial"]))
     return (text[: clause.start()] + " " * len(clause[0]) + text[clause.end() :]).rstrip(), past
 
@@ -104,7 +104,9 @@ def past_of(
         if before is not None or partial:
             raise FilterError(f"'{'partial' if before is None else 'before'}' needs 'since' or 'warm'")
         return None
-    return Past(_written(start, name), "" if before is None else _written(before, "before"), name == "warm", partial)
+    return Past(
+        _moment_text(start, name), "" if before is None else _moment_text(before, "before"), name == "warm", partial
+    )
 
 
 def time_us(moment: str, now_us: int, name: str = "since") -> int:
@@ -112,7 +114,7 @@ def time_us(moment: str, now_us: int, name: str = "since") -> int:
     if moment == NOW:
         return now_us
     try:
-        if moment[4:5] == "-":
+        if moment[4:5] == "-":  # an ISO 8601 time starts with "YYYY-"
             given = datetime.fromisoformat(moment)
             return round((given if given.tzinfo else given.replace(tzinfo=UTC)).timestamp() * 1e6)
         seconds = seconds_of(moment, name)
@@ -130,13 +132,14 @@ def age_us(moment: str) -> int:
     return 1 << 62 if moment[4:5] == "-" else -time_us(moment, 0)
 
 
-def _written(moment: Moment, name: str) -> str:
+def _moment_text(moment: Moment, name: str) -> str:
     if isinstance(moment, datetime):
         return iso_text(round(moment.timestamp() * 1e6))
-    return _checked(moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}", name) or _checked(" ", name)
+    text = moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}"
+    return _canonical_moment(text or " ", name)  # "" would pass as a missing moment, while a blank is refused
 
 
-def _checked(written: str, name: str, position: int | None = None) -> str:
+def _canonical_moment(written: str, name: str, position: int | None = None) -> str:
     """Return a moment in a spelling that needs no quotes, or "" for "". Raises FilterError."""
     if not written:
         return ""

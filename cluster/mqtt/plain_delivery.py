@@ -33,10 +33,7 @@ PLAIN_BYTES: Final = (1 << 14) - 1
 _NAMES = dict.fromkeys((CONTENT, "topic", CONTINUED, SHARED_ATTRIBUTE), object)
 _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
-"""A decoder for only those attributes of a publication that the fast encoder needs.
-
-These are the content, the topic, and two markers whose presence rules out the fast encoder.
-"""
+"""Decodes only a publication's content, its topic, and two markers whose presence rules out the fast encoder."""
 
 _FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
     (granted, keeps_retain): {
@@ -51,7 +48,7 @@ _FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
 
 _RETAINED_QOS_0 = b"\x31"
 _array_head = struct.Struct(">BI").pack
-_ARRAY = 0xDD
+_ARRAY = 0xDD  # msgpack's array 32; this header lets one call decode all the concatenated publications
 _SEVERAL = (1 << 32) - 1
 _short_head = struct.Struct(">BBH").pack
 _long_head = struct.Struct(">BBBH").pack
@@ -72,10 +69,7 @@ class _PacketForm(msgspec.Struct, frozen=True, eq=False, gc=False):
     echo: bytes = b""
     properties: bytes = b""
     copy: int = 0
-    """Distinguishes this subscription's PUBLISH from other copies of the same notification.
-
-    It is the checksum of `MqttSubscription.copy_name`.
-    """
+    """The checksum of `MqttSubscription.copy_name`, which distinguishes the copies of one notification."""
 
 
 _NO_FORM = _PacketForm()
@@ -95,7 +89,7 @@ def plain_packets(
     payload: bytes, matches: bytes, numbers: bytes, subscribing: Subscribing, link: MqttLink
 ) -> PlainPackets:
     """Encode a batch of notifications. `payload`, `matches` and `numbers` are the columns of a Notify frame."""
-    if len(numbers) != len(matches):
+    if len(numbers) != len(matches):  # some notification matches several subscriptions
         counts, hits = unpack(UINT32, matches), unpack(UINT32, numbers)
         ends = zip(counts, accumulate(counts), strict=True)
         numbers = pack(UINT32, [hits[end - 1] if count == 1 else _SEVERAL for count, end in ends])
@@ -125,10 +119,7 @@ class DirectEncoder:
 
 
 def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLink) -> list[bytes]:
-    """Encode a new subscription's retained messages as PUBLISH packets.
-
-    Returns [] unless the fast encoder can handle all of them and all have QoS 0.
-    """
+    """Encode a new subscription's retained messages, or return [] unless all are plain and have QoS 0."""
     held = subscribing.by_number.get(frame.number)
     if held is None or not frame.runs:
         return []
@@ -152,7 +143,7 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
     except CodecError:
         return PlainPackets([b""] * (len(numbers) // 4))
     by_number = {form.number: (form, _FIRST_BYTES[form.options]) for form in forms if form is not _NO_FORM}
-    longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3
+    longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3  # the fixed header takes up to three bytes
     packets: list[bytes | PlainQos1] = [b""] * len(publications)
     of_qos_0 = []
     for place, (parts, number) in enumerate(zip(publications, unpack(UINT32, numbers), strict=True)):

@@ -53,23 +53,24 @@ class PlainReader:
         """Return the packet and its encoded publication, or None unless `data` is exactly one simple PUBLISH."""
         try:
             head, qos, retain = _HEADS[data[0]]
-            size, at = data[1], 2
-            if size > 127:
-                size, at = size - 128 + (data[2] << 7), 3
-            if not at + size == len(data) <= self._packet_bytes or data[at]:
+            size, topic_at = data[1], 2
+            if size > 127:  # the Remaining Length has a second byte
+                size, topic_at = size - 128 + (data[2] << 7), 3
+            # The topic starts with its length in two bytes. The high byte must be 0.
+            if not topic_at + size == len(data) <= self._packet_bytes or data[topic_at]:
                 return None
-            begin = at + 2 + data[at + 1]
-            topic, packet_id = self._topics[data[at + 2 : begin]], 0
+            begin = topic_at + 2 + data[topic_at + 1]
+            topic, packet_id = self._topics[data[topic_at + 2 : begin]], 0
             if qos:
                 packet_id = data[begin] << 8 | data[begin + 1]
                 begin += 2
                 if not packet_id:
                     return None
             if version == 5:
-                if data[begin]:
+                if data[begin]:  # the length of the properties
                     return None
                 begin += 1
-        except LookupError:
+        except LookupError:  # another first byte, an unknown topic, or a truncated packet
             return None
         payload, meaning = data[begin:], self._payloads.meaning(topic)
         if not payload or topic[0] == "$" or meaning.split or (meaning.side and meaning.about(payload)):

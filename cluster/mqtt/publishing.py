@@ -4,7 +4,7 @@ The topic and payload become attributes, and the original payload travels with t
 and PUBREC are sent in order and mean the same as `ack="matched"`: the message is in every subscriber's queue. When a
 client runs out of credit its packets wait, and eventually its socket is paused.
 
-A retained message becomes a valid publication with its topic as the replacing key.
+A retained message is stored under its topic as the key, so the next one on that topic replaces it.
 
 A split message (`cluster/wire/split.py`) takes one sequence number for each reading, and is acknowledged with the last.
 """

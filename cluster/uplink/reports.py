@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.interest.announcement import names_of
 from cluster.language import normal_matches, parse
 from cluster.language.context import NO_CONTEXT
+from cluster.language.covering import names_of
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s

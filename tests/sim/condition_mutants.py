@@ -36,7 +36,11 @@ def condition_changes_instance(replace):
 
 @mutant("a new coordinator takes conditions for lost before it knows all homes", seeds=30, scenario="conditions_crash")
 def condition_lost_too_soon(replace):
-    replace(ConditionKeeper, "_is_whole", property(lambda self: self._shared.state in (State.SERVING, State.RESUMING)))
+    replace(
+        ConditionKeeper,
+        "_is_cluster_ready",
+        property(lambda self: self._shared.state in (State.SERVING, State.RESUMING)),
+    )
 
 
 @mutant("every subscription that a result matches gets it", seeds=10, scenario="conditions")

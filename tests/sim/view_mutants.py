@@ -415,7 +415,7 @@ def exit_point_leaves_early(replace: Replace) -> None:
     "a follower acknowledges without the runs that its predecessor still waits for", seeds=10, scenario="exit_points"
 )
 def pending_not_handed_over(replace: Replace) -> None:
-    original = Handover._part
+    original = Handover._remove_departing
 
     def part(self: Handover, out: list[Instruction]) -> None:
         original(self, out)
@@ -428,7 +428,7 @@ def pending_not_handed_over(replace: Replace) -> None:
         for publisher in self.departed.values():
             publisher.pending = deque()
 
-    replace(Handover, "_part", part)
+    replace(Handover, "_remove_departing", part)
 
 
 # The coordinator --------------------------------------------------------------------------------------------------

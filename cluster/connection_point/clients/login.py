@@ -275,10 +275,7 @@ class Login:
             self._not_begun(hello.client_id)
 
     def _welcome(self, connection: Connection) -> None:
-        """Complete an MQTT client's login, now that its older connection is finished.
-
-        Does nothing if the new connection has closed meanwhile.
-        """
+        """Complete an MQTT login that waited for the client's older connection, unless the new one has closed too."""
         session = connection.session
         if session is None:
             return

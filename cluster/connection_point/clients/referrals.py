@@ -69,7 +69,7 @@ class Referrals:
         elif referral.served_by:
             self._tickets[connection.number] = referral.served_by
             self._served[referral.served_by] += 1
-            self._arrived(referral.served_by)
+            self._end_pending_referral(referral.served_by)
         elif referral.subscribes_only or connection.permission.publishes == connection.permission.defines == NONE:
             self._refer(referral.declined)
 
@@ -81,7 +81,7 @@ class Referrals:
 
     def _refer(self, declined: list[str]) -> None:
         if declined:
-            self._arrived(declined[-1])
+            self._end_pending_referral(declined[-1])
         if self._clock.now_ms >= self._until_ms or len(declined) >= DECLINED_MAX:
             return
         for url, quota in self._quotas.items():
@@ -91,7 +91,7 @@ class Referrals:
                 refusal.bye = Bye("partner", refusal.bye.reason, url, self._membership.cluster)
                 raise refusal
 
-    def _arrived(self, url: str) -> None:
+    def _end_pending_referral(self, url: str) -> None:
         if pending := self._pending.get(url):
             pending.popleft()
 

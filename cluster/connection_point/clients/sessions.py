@@ -99,10 +99,7 @@ class SessionFactory:
         self._counters["sessions"] = len(self._table.by_client_id)
 
     def welcome(self, session: Session, resumed: bool, listed: list[tuple[int, str, str]]) -> None:
-        """Confirm a login with a Welcome frame.
-
-        For a resumed session, the subscriptions in `listed` are sent after it.
-        """
+        """Confirm a login with a Welcome frame, followed by the `listed` subscriptions of a resumed session."""
         window, window_bytes = self._publication_intake.credit.begin(session)
         connection = None if session.connection is None else self._table.connections[session.connection]
         session.publications.home = self.home if session.publications.is_mqtt else None

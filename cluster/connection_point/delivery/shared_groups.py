@@ -84,9 +84,9 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     if held is None:
         return None
     if (buckets := buckets_in(held.policy)) is not None:
-        query = read_subscription(held.filter, WIDEST_LIMITS)[1]
-        assert query is not None, "a condition has a rule"
-        return GroupMember(0, 0, True, per=str(query.per), buckets=buckets)
+        rule = read_subscription(held.filter, WIDEST_LIMITS)[1]
+        assert rule is not None, "a condition has a rule"
+        return GroupMember(0, 0, True, per=str(rule.per), buckets=buckets)
     if not held.policy.startswith(SHARED_POLICY):
         return None
     session.subscriptions.shared_any = True
@@ -119,7 +119,9 @@ class GroupDeliveries:
     """
 
     def __init__(self) -> None:
-        self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
+        self._given: OrderedDict[tuple[int, str, int, int], None] = (
+            OrderedDict()
+        )  # group, publisher, instance, sequence
 
     def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool] | None) -> Chunk:
         """Remove duplicate notifications, tracking each shared subscription group separately.
@@ -127,20 +129,20 @@ class GroupDeliveries:
         `came_before` flags the publications that this connection point has already received. It is None if the
         session's own marks have removed the duplicates of its other subscriptions.
         """
-        kept = []
+        keep = []
         # The copy of a moving session is dropped if the move is cancelled, so the group cannot count on it.
         is_copy = session.awaits_socket if session.durable is None else session.durable.arriving is not None
-        for at, match in matches_of(chunk):
+        for row, match in matches_of(chunk):
             held = session.subscriptions.held.get(match[0])
             if held is None or held.member is None:
-                kept.append(came_before is None or not came_before[at])
+                keep.append(came_before is None or not came_before[row])
                 continue
             key = held.member.group, *match[1:]
-            kept.append((came_before is not None and not came_before[at]) or key not in self._given)
+            keep.append((came_before is not None and not came_before[row]) or key not in self._given)
             if session.given is not None:
                 session.given.append(match)
             if not is_copy:
                 self._given[key] = None
             if len(self._given) > REMEMBERED:
                 self._given.popitem(last=False)
-        return chunk if all(kept) else chunk.with_hits(np.array(kept))
+        return chunk if all(keep) else chunk.with_hits(np.array(keep))

@@ -43,9 +43,9 @@ class SplitMessages:
         self._runs = runs
         self._places: dict[tuple[str, int], dict[int, int]] = {}
         """The index in `runs` of each reading, by publisher instance and sequence number."""
-        for place, run in enumerate(runs):
+        for message, run in enumerate(runs):
             own = self._places.setdefault((run.publisher, run.instance), {})
-            own.update(dict.fromkeys(range(run.first_sequence, run.last_sequence + 1), place))
+            own.update(dict.fromkeys(range(run.first_sequence, run.last_sequence + 1), message))
         self._permitted: dict[tuple[int, str], bool] = {}
         """Whether a receive filter admits all readings of a message, by the message's index and the filter."""
 
@@ -77,24 +77,26 @@ class SplitMessages:
         if not any(places):
             return chunk
         first, last = (int.from_bytes(one, "little") for one in (chunk.sequence[:8], chunk.sequence[-8:]))
-        if len(places) == 1 and (place := places[0].get(first)) is not None and place == places[0].get(last):
+        if len(places) == 1 and (message := places[0].get(first)) is not None and message == places[0].get(last):
             # The usual case, a single message, needs no work for each reading.
-            whole = self._original(session, place, chunk.numbers)
-            return chunk if whole is None else _chunk_of(chunk, [(0, last, *whole)])
+            original = self._original(session, message, chunk.numbers)
+            return chunk if original is None else _chunk_of(chunk, [(0, last, *original)])
         hits = cut(chunk.numbers, [4 * count for count in unpack(UINT32, chunk.matches)])
         payloads = cut(chunk.payload, unpack(UINT32, chunk.lengths))
-        given = zip(unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence), hits, payloads, strict=True)
+        incoming = zip(unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence), hits, payloads, strict=True)
         rows: list[_Row] = []
-        for place, group in groupby(given, lambda row: places[row[0]].get(row[1])):
+        for message, group in groupby(incoming, lambda row: places[row[0]].get(row[1])):
             readings = list(group)
-            whole = None if place is None else self._original(session, place, b"".join([row[2] for row in readings]))
+            original = (
+                None if message is None else self._original(session, message, b"".join([row[2] for row in readings]))
+            )
             # Not the message's last sequence number: a migrating session is deduplicated by those that have matched.
-            rows += readings if whole is None else [(*readings[-1][:2], *whole)]
+            rows += readings if original is None else [(*readings[-1][:2], *original)]
         return _chunk_of(chunk, rows)
 
-    def _original(self, session: Session, place: int, matched: bytes) -> tuple[bytes, bytes] | None:
+    def _original(self, session: Session, message: int, matched: bytes) -> tuple[bytes, bytes] | None:
         """Return the subscription numbers and publication that replace a message's readings, or None to keep them."""
-        run, key = self._runs[place], (place, session.permission.receives)
+        run, key = self._runs[message], (message, session.permission.receives)
         if key not in self._permitted:
             self._permitted[key] = session.permission.admits(run.split)
         hits = unpack(UINT32, matched)

@@ -4,6 +4,7 @@ The subscriber's connection point asks all connection points. Each of them first
 sources include the subscription. It then waits for each source that fits to confirm its interest, or for its lease to
 end. Last, it waits for the leases of the *lost* sources that fit: those whose connection or connection point has gone
 while they slept, and which may not have noticed. A lost source that announces itself again is no longer waited for.
+A source *fits* if the subscription could match a reading that the source has announced.
 """
 
 from __future__ import annotations
@@ -65,12 +66,12 @@ class Awake:
         """For each (slot, token) that has asked: the steps of `_wait`, and when to give up."""
         self._lost: dict[str, list[_Lost]] = {}
         """The lost sources by client id."""
-        self._unstamped: list[_Lost] = []
+        self._newly_lost: list[_Lost] = []
         self._lost_count = self._all_lost_until_ms = 0
 
     @property
     def is_idle(self) -> bool:
-        return not (self._requests or self._waits or self._lost or self._unstamped)
+        return not (self._requests or self._waits or self._lost or self._newly_lost)
 
     @property
     def has_waits(self) -> bool:
@@ -81,12 +82,12 @@ class Awake:
 
     def request(self, session: Session, frame: AwaitSources) -> None:
         held = session.subscriptions.held.get(frame.number)
-        own = sum(one.session is session for one in self._requests.values())
+        pending = sum(one.session is session for one in self._requests.values())
         if held is None or held.normal_form is None:
             self._refuse(session, frame.request, "closed", f"subscription {frame.number} is not open")
         elif not wakes(session, frame.number):
             self._refuse(session, frame.request, "wakes", f"subscription {frame.number} wakes no sources")
-        elif own >= WAITS_PER_CLIENT or len(self._requests) >= WAITS_MAX:
+        elif pending >= WAITS_PER_CLIENT or len(self._requests) >= WAITS_MAX:
             reason = f"{WAITS_PER_CLIENT} subscriptions of a client, and {WAITS_MAX:,} in all, may wait for sources"
             self._refuse(session, frame.request, "too_many", reason)
         else:
@@ -112,7 +113,7 @@ class Awake:
     def _drop(self, token: int) -> _Request:
         request = self._requests.pop(token)
         for slot in sorted(request.missing.intersection(self._peers.slots)):
-            self._peers.send(slot, AskAwake(token, b"", "", 0))
+            self._peers.send(slot, AskAwake(token, b"", "", 0))  # a timeout of 0 cancels the wait
         return request
 
     def left(self, slot: int) -> None:
@@ -139,8 +140,8 @@ class Awake:
         for source in sources:
             client_id = source.announced.client_id
             others = self._known.by_client.get(client_id, {}).values()
-            if source.announced.lease_ms and not any(_succeeds(one.announced, source.announced) for one in others):
-                self._unstamped.append(lost := _Lost(source))
+            if source.announced.lease_ms and not any(_supersedes(one.announced, source.announced) for one in others):
+                self._newly_lost.append(lost := _Lost(source))
                 if self._lost_count < LOST_MAX:
                     self._lost_count += 1
                     self._lost.setdefault(client_id, []).append(lost)
@@ -148,22 +149,22 @@ class Awake:
     def found(self, announced: AnnouncedSource) -> None:
         """End the leases of a client's lost sources, because the client has announced one on a later connection."""
         for lost in self._lost.pop(announced.client_id, ()):
-            if _succeeds(announced, lost.source.announced):
+            if _supersedes(announced, lost.source.announced):
                 self._lost_count, lost.end_ms = self._lost_count - 1, 0
             else:
                 self._lost.setdefault(announced.client_id, []).append(lost)
 
     def tick(self, *, is_new_second: bool) -> None:
         now_ms = self._clock.now_ms
-        for lost in self._unstamped:
+        for lost in self._newly_lost:
             if lost.end_ms is None:
                 lost.end_ms = now_ms + lost.source.announced.lease_ms
             if self._lost_count >= LOST_MAX:
                 self._all_lost_until_ms = max(self._all_lost_until_ms, lost.end_ms)
-        self._unstamped.clear()
+        self._newly_lost.clear()
         if is_new_second:
-            left = {key: [one for one in ones if not self._is_past(one.end_ms)] for key, ones in self._lost.items()}
-            self._lost = {key: ones for key, ones in left.items() if ones}
+            left = {key: [one for one in group if not self._is_past(one.end_ms)] for key, group in self._lost.items()}
+            self._lost = {key: group for key, group in left.items() if group}
             self._lost_count = sum(map(len, self._lost.values()))
         for token in [token for token, one in self._requests.items() if one.end_ms <= now_ms]:
             request = self._drop(token)
@@ -184,7 +185,8 @@ class Awake:
                         self._waits[key] = steps, end_ms
                     break
             else:
-                self._peers.send(key[0], SourcesAwake(key[1]))
+                slot, token = key
+                self._peers.send(slot, SourcesAwake(token))
 
     def _wait(self, message: AskAwake) -> Iterator[int]:
         """Yield 0 while waiting, and the number of checks after other steps. End once no source that fits is asleep."""
@@ -196,17 +198,17 @@ class Awake:
         def fits(source: OwnSource | KnownSource) -> bool:
             return wish.counts_for(source.announced) and any(map(source.announcement.overlaps, form))
 
-        unsure = [(one, one.round) for one in self._own.by_id.values() if one.is_delayed or one.heard < one.round]
+        unconfirmed = [(one, one.round) for one in self._own.by_id.values() if one.is_delayed or one.heard < one.round]
         yield 1 + len(self._own.by_id) // 200
-        for source, round in unsure:
+        for source, round in unconfirmed:
             needed = round + 1 if source.is_delayed else source.round
-            if not self._has_heard(source, needed):
+            if not self._is_up_to_date(source, needed):
                 is_awaited = fits(source)
                 yield len(form)
-                while is_awaited and not self._has_heard(source, needed):
+                while is_awaited and not self._is_up_to_date(source, needed):
                     yield 0
         yield 0  # a source that was lost meanwhile is recorded by the next tick
-        for lost in [one for ones in self._lost.values() for one in ones]:
+        for lost in [one for sources in self._lost.values() for one in sources]:
             is_awaited = not self._is_past(lost.end_ms) and fits(lost.source)
             yield len(form)
             while is_awaited and not self._is_past(lost.end_ms):
@@ -214,7 +216,7 @@ class Awake:
         while not self._is_past(self._all_lost_until_ms):
             yield 0
 
-    def _has_heard(self, source: OwnSource, round: int) -> bool:
+    def _is_up_to_date(self, source: OwnSource, round: int) -> bool:
         if source.heard >= round or source.announced.id not in self._own.by_id:
             return True
         return not source.is_delayed and (source.heard == source.round or self._is_past(source.lease_end_ms))
@@ -223,6 +225,6 @@ class Awake:
         return time_ms is not None and time_ms <= self._clock.now_ms
 
 
-def _succeeds(new: AnnouncedSource, old: AnnouncedSource) -> bool:
+def _supersedes(new: AnnouncedSource, old: AnnouncedSource) -> bool:
     """Return whether an announcement shows that its client no longer follows the interest in an older one."""
     return new.instance != old.instance or new.generation > old.generation

@@ -1,9 +1,12 @@
 """All sources of the cluster, and what this connection point's subscriptions want of each.
 
-A new filter is compared with the sources, and a new source with the filters: first by their boxes, then exactly. A
-wanted source records one filter that wants it, and is examined again only when that filter goes. The work runs as one
-task at a time, in slices. Work that can widen an answer is urgent, and the rest gets a slice per tick. If urgent work
-falls a second behind, every source is answered as wanted, and examined again later.
+A *source* is a publisher that has announced what it may publish, and a *wish* is a filter that subscriptions use. The
+*answer* for a source states which of its readings are wanted: all, none, or those that pass a merged filter.
+
+A new filter is compared with the sources, and a new source with the filters: first by bounding boxes, then exactly. A
+wanted source records one filter that wants it, its *witness*, and is examined again only when that filter is removed.
+Tasks run one at a time, under a CPU budget. Those that can widen an answer are urgent, and the others advance once per
+tick. If urgent work falls a second behind, every source is answered as wanted, and examined again later.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ BEHIND_MS = 1000
 STORM = 100
 """With more new filters than this and than there are sources, the sources are examined instead of the filters."""
 MERGED_MAX = 2000
-"""A source that more conjunctions want gets no merged filter, but is wanted entirely."""
+"""If more conjunctions than this overlap a source, all its readings are wanted, and no filter is merged."""
 MERGED_AT_ONCE = 48
 """Merging takes quadratic time, so more conjunctions than this are merged in several steps."""
 UNUSED_MS = 60_000
@@ -38,7 +41,7 @@ UNUSED_MS = 60_000
 CHECK_US, INDEX_US, MERGE_US = 12, 30, 100
 """Estimated CPU time, in microseconds, to compare one conjunction exactly, to index it, and to merge it."""
 
-Key = tuple[int, int]
+Key = tuple[int, int]  # the slot of a source's connection point, and the source's id there
 Task = Iterator[int]
 """A piece of work that yields the microseconds that each of its steps took."""
 
@@ -60,7 +63,7 @@ class KnownSource:
 
 
 class KnownSources:
-    """Answers for all sources, and keeps their `listing` for discovery up to date."""
+    """Computes the answer for each source, and keeps the `listing` for discovery up to date."""
 
     def __init__(self, clock: Clock, table: ClientTable, peers: Peers, listing: SourceDirectory) -> None:
         self._listing = listing

@@ -1,4 +1,9 @@
-"""The sources of this connection point's clients: announces them, merges the answers, and sends each its interest."""
+"""The sources of this connection point's clients: announces them, merges the answers, and sends each its interest.
+
+A source's *interest* is the union of all connection points' answers on which of its readings are wanted. Wider interest
+is sent as soon as allowed, under a new *round* number that the source confirms. Narrower interest is sent only after
+NARROW_MS and a *sync* with all connection points (`peers.py`).
+"""
 
 from __future__ import annotations
 
@@ -71,7 +76,7 @@ class OwnSource:
     narrow_sync: int = 0
     """The sync that must complete before `narrower` is sent; 0 before it is requested."""
     round: int = 0
-    heard: int = 0
+    heard: int = 0  # the last round that the source has confirmed
     lease_end_ms: int | None = 0
     """When the source starts to send everything, unless it has received `round`; None until the next tick."""
     timers: set[int] = field(default_factory=set)
@@ -119,7 +124,7 @@ class OwnSources:
                 former.announced = self._announced[former.announced.id] = replace(former.announced, card=frame.card)
                 return
             self.withdraw(session, frame.number)
-            warning = self._excess(session, remote_sources, remote_of_user)
+            warning = self._exceeded_limit(session, remote_sources, remote_of_user)
             if not warning:
                 self._open(session, frame, former)
                 return
@@ -127,14 +132,14 @@ class OwnSources:
         except (FilterError, RefusedError) as error:
             self.withdraw(session, frame.number)
             reply = _refusal(frame, error)
-        self._give_up(session, reply)
+        self._leave_untracked(session, reply)
 
-    def _give_up(self, session: Session, reply: InterestChanged) -> None:
+    def _leave_untracked(self, session: Session, reply: InterestChanged) -> None:
         self.untracked += 1
         self._log.write(f"source not tracked: client {session.client_id!r}", "", reply.warning)
         self._out.write(session, reply)
 
-    def _excess(self, session: Session, remote_sources: int, remote_of_user: int) -> str:
+    def _exceeded_limit(self, session: Session, remote_sources: int, remote_of_user: int) -> str:
         if len(self._by_session.get(session.key, ())) >= self._limits.sources:
             return f"the client has {self._limits.sources:,} sources (client_limits.sources)"
         limit, total, user = self._limits.cluster_sources, len(self.by_id) + remote_sources, session.permission.user
@@ -208,7 +213,7 @@ class OwnSources:
             try:
                 self._send(self._open(source.session, source.frame, source), WANTS_ALL, is_known=False, is_wider=True)
             except (FilterError, RefusedError) as error:
-                self._give_up(source.session, _refusal(source.frame, error))
+                self._leave_untracked(source.session, _refusal(source.frame, error))
 
     # Placed reports -----------------------------------------------------------------------------------------------
 

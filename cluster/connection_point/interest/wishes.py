@@ -74,6 +74,7 @@ class Wishes:
         session = self._sessions.get(key[0])
         if session is not None and (wish := self._wish_of(session, key[1])) is not None:
             self._subscriptions[key] = wish, session.client_id
+            # A second client can wake the first one's own sources (see `counts_for`). A third adds nothing.
             if len(wish.clients) < 2 and session.client_id not in wish.clients:
                 wider = wish
             wish.clients[session.client_id] += 1

@@ -48,7 +48,7 @@ class _StandIn(ClientEndpoint):
 
 
 class ConnectionArrivals:
-    """The taker's side of the moves of MQTT connections.
+    """The receiving side of the moves of MQTT connections. The sending connection point is the *donor*.
 
     Args:
         waiting: The connections that have arrived, which `MqttClients` adds.
@@ -159,6 +159,7 @@ class ConnectionArrivals:
         return True
 
     def _join_clean(self, endpoint: MqttEndpoint, state: CleanSession) -> None:
+        """Move a clean session from its stand-in to the connection that has arrived, and queue its notifications."""
         parts, connection = self._parts, endpoint.connection
         former, _ = self.stand_ins.get(state.offer, (None, None))
         session = None if former is None else former.session
@@ -172,9 +173,8 @@ class ConnectionArrivals:
         parts.connections.traces.attach(connection)
         self._close(state.offer)
         parts.sessions.welcome(session, False, [])
-        for chunk in filter(
-            len, [*state.unsent, *session.overlap.take_over(state.marks, state.given, shared_numbers(session))]
-        ):
+        buffered = session.overlap.take_over(state.marks, state.given, shared_numbers(session))
+        for chunk in filter(len, [*state.unsent, *buffered]):
             session.outbox.push(chunk)
         if session.guard is not None:  # the permission has changed during the move
             session.outbox.sift(session.guard.admitted)

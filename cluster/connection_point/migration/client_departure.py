@@ -219,7 +219,7 @@ class ClientDeparture:
         self.session_sender.begin(self.moving)  # a session may have migrated here since the last call
         if not self._table.sessions and self._changes.settled and not (self._table.due_wills or self.has_duties()):
             if not self._retained.handover.leave():
-                return  # valid publications are still being handed over, or a disk write is pending
+                return  # retained messages are still being handed over, or a disk write is pending
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
         elif (self.session_sender.all_held and not self._divisions.holds_sessions) or self._has_waiting():
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))

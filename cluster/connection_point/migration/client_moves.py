@@ -118,7 +118,7 @@ class ClientMoves:
         return self._fixed
 
     def move(self, sessions: Sequence[Session], slot: int, address: str) -> None:
-        """Start moving sessions that have a `disruption`. `address` is where SDK clients reach the taker, or ""."""
+        """Start moving sessions that may move. `address` is where SDK clients reach `slot`, or ""."""
         returning = []
         for session in sessions:
             connection = self._connection(session)
@@ -160,12 +160,11 @@ class ClientMoves:
             self._passes = self._pass_ms = 0
             return
         if not self._to_move and not self._clean.moves and now_ms >= self._pass_ms:
-            connections = self._table.connections.values()
-            self._to_move.extend(
-                one for one in connections if one.is_mqtt and one.session and one.session.durable is None
-            )
+            for connection in self._table.connections.values():
+                if connection.is_mqtt and connection.session and connection.session.durable is None:
+                    self._to_move.append(connection)
             self._pass_ms, self._reported_ms = now_ms + PASS_MS, now_ms
-            self._turn = self._passes = self._passes + bool(self._to_move)  # so that a client meets another taker
+            self._turn = self._passes = self._passes + bool(self._to_move)  # each pass starts at another slot
         while self._to_move and len(self._clean.moves) < BATCH:
             self._leave(self._to_move.popleft())
             if now_ms - self._reported_ms > STEP_MS // 4:  # the coordinator takes the request for a sign of progress

@@ -1,5 +1,7 @@
 """Moves MQTT clients with clean sessions to other connection points (`arrivals.py`), without disconnecting them.
 
+This connection point is the *donor*, and the one that receives a client is the *taker*. A move has four stages:
+
     offered    The taker opens a session with the same subscriptions, and buffers its notifications.
     flushing   The taker has confirmed. After the next view change, it has every notification that is not here yet.
     ready      The connection is suspended (`release.py`).
@@ -49,7 +51,7 @@ class Offer(msgspec.Struct, array_like=True):
 
 
 class CleanSession(msgspec.Struct, array_like=True):
-    """What travels with the socket."""
+    """The session state that is sent with the socket."""
 
     offer: tuple[int, int]
     """The donor's slot, and its number for the move."""
@@ -67,6 +69,7 @@ class _Move:
     """None if the client will be disconnected."""
     since_ms: int
     changes: list[int]
+    """The latest change number of each subscription when the move began."""
     stage: Literal["offered", "flushing", "ready", "sent"]
 
 
@@ -103,15 +106,17 @@ class ConnectionSender:
         self._release = release
         self._lifetimes = lifetimes
         self._watermarks = watermarks
-        self._last = 0
+        self._last_number = 0
         self._earlier_in: dict[tuple[int, int], int] = {}
-        """`Offer.earlier_in` in this round, by the taker and the identity of what the session's last move brought."""
+        """`Offer.earlier_in` in this round, by the taker and the `id` of the session's `Overlap.earlier`."""
         self.moves: dict[int, _Move] = {}
 
     def begin(self, connection: Connection, session: Session, taker: int | None) -> None:
         """Start moving a client. Without a taker that its socket can reach, it is disconnected once it is quiet."""
-        self._last += 1
-        move = self.moves[self._last] = _Move(connection, session, None, self._clock.now_ms, _changes(session), "ready")
+        self._last_number += 1
+        move = self.moves[self._last_number] = _Move(
+            connection, session, None, self._clock.now_ms, _changes(session), "ready"
+        )
         protocol = connection.endpoint.mqtt
         if taker is None or protocol is None or not self._release.can_follow(connection, taker):
             self._release.suspend(connection)
@@ -126,13 +131,13 @@ class ConnectionSender:
         ]
         offer = Offer(MovedLogin.of(connection, protocol.login.hello_again()), subscriptions)
         if subscriptions:
-            offer.earlier_in = self._earlier_in.setdefault((taker, id(session.overlap.earlier)), self._last)
-        if offer.earlier_in == self._last:
+            offer.earlier_in = self._earlier_in.setdefault((taker, id(session.overlap.earlier)), self._last_number)
+        if offer.earlier_in == self._last_number:
             earlier = Watermarks(EARLIER_MAX)
             for origin, upto in (*session.overlap.earlier.items(), *self._watermarks.latest(EARLIER_MAX)):
                 earlier.raise_to(origin, upto)
             offer.earlier = [(*origin, upto) for origin, upto in earlier.items()]
-        self._channel.send(taker, OfferClient(self._last, msgspec.msgpack.encode(offer)))
+        self._channel.send(taker, OfferClient(self._last_number, msgspec.msgpack.encode(offer)))
 
     def received(self, answer: AboutOffer) -> None:
         move = self.moves.get(answer.number)
@@ -185,7 +190,7 @@ class ConnectionSender:
         move = self.moves.pop(number)
         self._earlier_in.clear()  # `step` is not called after the last move
         if move.taker is not None and move.stage != "sent":
-            self._channel.send(move.taker, OfferClient(number, b""))
+            self._channel.send(move.taker, OfferClient(number, b""))  # an empty offer withdraws the earlier one
         if move.connection.session is move.session:
             self._release.resume(move.connection)
             move.session.given = None

@@ -327,10 +327,7 @@ class SessionSender:
         self._flushes = self.all_held
 
     def void(self) -> None:
-        """Postpone the handover of the sessions until a later cluster view change.
-
-        Called when a recovery interrupts the current view change.
-        """
+        """Postpone the handover of the sessions to a later view change, because a recovery has interrupted this one."""
         self._flushes = False
 
     def flushed(self) -> None:

@@ -5,7 +5,7 @@ the hold with its will (`mqtt_sessions.py`). A clean session's will stays in mem
 connected, and the coordinator reports the client's return. Many such devices have a new client id for each connection,
 so a login of the same user with the same will counts too. Otherwise their "offline" would follow their "online".
 
-Every clean stop counts as part of a restart. A signal does not say which it is, and no subscriber could receive
+Every clean stop counts as part of a restart. A signal cannot distinguish the two, and no subscriber could receive
 a will before the next start anyway. The stop stores the clean sessions' wills as notes (`notes.py`). Their hold begins
 when the cluster serves again, and once more after a crash. It lasts longer while other devices keep returning.
 """
@@ -64,7 +64,7 @@ class HeldWills:
         self._finished = finished
         self._quiet_until_ms = 0
         self.held: OrderedDict[str, tuple[int, LoggedIn | DueWill, DetachedPublication]] = OrderedDict()
-        """By client id, oldest first: since when, the login or else the stored note, and the will."""
+        """By client id, oldest first: the start of the hold in ms, the login or its stored note, and the will."""
 
     @property
     def is_busy(self) -> bool:
@@ -89,7 +89,7 @@ class HeldWills:
             if self._is_stopping:
                 self._store(connection.client_id)
             else:
-                self._await(connection.client_id)
+                self._watch_for_return(connection.client_id)
 
     def stop(self, connections: Iterable[Connection]) -> None:
         """Store the wills of these connections, and those that are held already, for the next start."""
@@ -114,13 +114,14 @@ class HeldWills:
 
     def restore(self, recovered: Recovered) -> None:
         """Load the stored wills, and pass on those that were already due."""
-        for about, note in stored_notes(recovered, DueWill).items():
+        for key, note in stored_notes(recovered, DueWill).items():
             if note.is_held:
-                self._drop(about[0])
-                self.held[about[0]] = 0, note, note.will
+                client_id = key[0]
+                self._drop(client_id)
+                self.held[client_id] = 0, note, note.will  # 0: the hold begins when the cluster serves
                 self._sessions.has_restored_holds = True
             else:
-                self._sessions.publish_noted(about, note)
+                self._sessions.publish_noted(key, note)
 
     def _drop(self, client_id: str) -> None:
         if client_id in self.held:
@@ -135,9 +136,9 @@ class HeldWills:
     def report(self) -> None:
         """Repeat the requests to the coordinator, which may have restarted."""
         for client_id in self.held:
-            self._await(client_id)
+            self._watch_for_return(client_id)
 
-    def _await(self, client_id: str) -> None:
+    def _watch_for_return(self, client_id: str) -> None:
         _, source, will = self.held[client_id]
         has_user = source.identity is not None if isinstance(source, DueWill) else bool(source.permission.user)
         digest = digest_of_will(owner_of(client_id) if has_user else "", will.payload)
@@ -158,7 +159,7 @@ class HeldWills:
             client_id, (since_ms, source, will) = next(iter(self.held.items()))
             since_ms = since_ms or self._serving_ms
             if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s or self._sessions.is_fleet_returning:
-                self._explain_wait(client_id, since_ms)
+                self._log_wait(client_id, since_ms)
                 return
             del self.held[client_id]
             self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, is_over=True)))
@@ -168,7 +169,7 @@ class HeldWills:
                 self._publishers.publish(client_id, None, permission, will)
                 self._finished.add((client_id, will.instance))
 
-    def _explain_wait(self, client_id: str, since_ms: int) -> None:
+    def _log_wait(self, client_id: str, since_ms: int) -> None:
         if self._clock.now_ms >= max(since_ms + EXPLAIN_MS, self._quiet_until_ms):
             self._quiet_until_ms = self._clock.now_ms + 3 * EXPLAIN_MS
             missing = f"{len(self.held):,} of the disconnected clients, such as {client_id!r}, did not return yet"

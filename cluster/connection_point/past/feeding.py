@@ -85,7 +85,7 @@ class Feeding:
         if replay.number in session.rule_subscriptions:
             rule_past.take_past(self._rule_runner, session, replay, chunk)
         elif session.durable is not None:
-            # MQTT would show the flag as the retain flag.
+            # `given` marks stored publications, but an MQTT client would see it as the retain flag.
             session.durable.push(chunk, given=not replay.cursor.is_caught_up and session.durable.mqtt is None)
         else:
             self._counters["notifications"] += len(chunk)
@@ -122,10 +122,10 @@ def _take(buffer: Buffer, count: int, size: int) -> Chunk:
 
 def _new_of(replay: Replay, chunk: Chunk) -> Chunk:
     """Advance the marks, and remove the notifications that were delivered earlier or are after `before`."""
-    of_run = [chunk.runs[run] for run in columns.unpack(columns.UINT32, chunk.run)]
-    skipped = replay.marks.take(of_run, columns.unpack(columns.UINT64, chunk.sequence))
+    row_runs = [chunk.runs[run] for run in columns.unpack(columns.UINT32, chunk.run)]
+    skipped = replay.marks.take(row_runs, columns.unpack(columns.UINT64, chunk.sequence))
     if replay.is_live and replay.cursor.before_us != NEVER_US:
-        skipped.update(place for place, run in enumerate(of_run) if run[2] >= replay.cursor.before_us)
+        skipped.update(row for row, run in enumerate(row_runs) if run[2] >= replay.cursor.before_us)
     if not skipped:
         return chunk
-    return chunk.select(np.array([place for place in range(len(chunk)) if place not in skipped], np.int64))
+    return chunk.select(np.array([row for row in range(len(chunk)) if row not in skipped], np.int64))

@@ -1,4 +1,8 @@
-"""Runs all subscriptions with `since` or `warm` of one connection point. The package's docstring has the protocol."""
+"""Runs all subscriptions with `since` or `warm` of one connection point. The package's docstring has the protocol.
+
+A subscription reads stored rows from its *cursor* up to a *cut*, a consistent set of offsets in the exit points' logs.
+Meanwhile, its live notifications collect in a *backlog*. At the cut it goes live, unless the backlog has overflowed.
+"""
 
 from __future__ import annotations
 
@@ -121,12 +125,16 @@ class Replays:
         """The ids of the durable subscriptions, whose rows the exit points must not drop on a full disk."""
 
     def gauges(self) -> dict[str, int]:
-        running = [one for one in self._sessions if one.failure is None]
-        lag_us = max((self._clock.time_us - one.cursor.time_us for one in running if not one.is_live), default=0)
+        running = [replay for replay in self._sessions if replay.failure is None]
+        lag_us = max(
+            (self._clock.time_us - replay.cursor.time_us for replay in running if not replay.is_live), default=0
+        )
         gauges = {"past_subscriptions": len(running), "past_behind_seconds": max(lag_us, 0) // 1_000_000}
-        for one in running:
-            if sink_of(client_id := self._sessions[one].client_id) and self._is_running(self._sessions[one], one):
-                values = zip(BACKLOG_GAUGES, (int(one.is_behind), *(one.gap_us or (0, 0))), strict=True)
+        for replay in running:
+            if sink_of(client_id := self._sessions[replay].client_id) and self._is_running(
+                self._sessions[replay], replay
+            ):
+                values = zip(BACKLOG_GAUGES, (int(replay.is_behind), *(replay.gap_us or (0, 0))), strict=True)
                 gauges |= {f"{name}:{client_id}": value for name, value in values if value}
         return gauges
 
@@ -164,11 +172,8 @@ class Replays:
 
     def _check_count(self, session: Session) -> None:
         user = session.permission.user
-        own = (
-            0
-            if session.permission.past == "all"
-            else sum(one.permission.user == user for one in self._sessions.values())
-        )
+        is_limited = session.permission.past != "all"
+        own = sum(other.permission.user == user for other in self._sessions.values()) if is_limited else 0
         for count, limit, owner in ((len(self._sessions), REPLAYS_MAX, "connection point"), (own, USER_MAX, "user")):
             if count >= limit:
                 reason = f"this {owner} has {limit} subscriptions with 'since' or 'warm' already"
@@ -311,10 +316,10 @@ class Replays:
         membership, now_ms = self._membership, self._clock.now_ms
         if self._cuts.is_pending or membership.recovering or membership.view is None:
             return
-        able = [one for one, session in self._sessions.items() if self._can_cut(session, one)]
+        eligible = [one for one, session in self._sessions.items() if self._can_cut(session, one)]
         due = [
             one
-            for one in able
+            for one in eligible
             if not one.is_live
             or now_ms - one.cut_ms >= self._checkpoint_ms
             or self._clock.time_us >= one.cursor.before_us
@@ -322,7 +327,7 @@ class Replays:
         interval_ms = CUT_MS if all(one.is_accepted for one in due) else FIRST_CUT_MS
         if not due or now_ms - self._cuts.sent_ms < interval_ms:
             return
-        for replay in able:
+        for replay in eligible:
             replay.is_cutting, replay.cut_ms = True, now_ms
             if not replay.is_live:
                 replay.backlog = Buffer()
@@ -365,7 +370,7 @@ class Replays:
         held = session.subscriptions.held[replay.number]
         assert held.normal_form is not None, "a closed subscription"
         if held.subscription in self._reading:
-            return  # an earlier subscription with this number is still being read for
+            return  # a read for an earlier subscription with this number is still in flight
         if any(offset > end.get(slot, 0) for slot, offset in cursor.offsets.items()):
             cursor = replace(cursor, since_us=cursor.time_us, offsets={})
             if not self._skip(session, replay, self._clock.time_us, "the matched output has been replaced"):
@@ -392,7 +397,7 @@ class Replays:
         replay.error = read.error
         if read.offsets is None:
             return
-        gap = missing_rows(cursor, read)
+        gap = missing_rows(cursor, read)  # (the gap's end in µs, its cause or "")
         if replay.needs_all and not replay.is_accepted:
             gap = max(gap, unstored_time(cursor, read, self.stored, self._clock.time_us))
         if gap[1] and not self._skip(session, replay, *gap):
@@ -407,7 +412,7 @@ class Replays:
                 replay.outages[restart_us] = max(replay.outages[restart_us], stop_us)
         number = columns.pack(columns.UINT32, [replay.number])
         for runs, run, sequence, lengths, payload in read.batches:
-            count = len(run) // 4
+            count = len(run) // 4  # the columns hold uint32, and each row has exactly one match
             replay.rows.append(Chunk(runs, run, sequence, lengths, b"\1\0\0\0" * count, number * count, payload))
         missing_us = max(cursor.missing_us, read.gone_us, read.lost_us)
         cursor = replace(cursor, offsets=read.offsets, time_us=max(cursor.time_us, read.time_us), missing_us=missing_us)
@@ -490,9 +495,8 @@ class Replays:
         cursor = checkpoint.cursor
         is_over = checkpoint.is_cut and cursor.time_us >= cursor.before_us
         if checkpoint.is_cut:
-            rule_past.reach_cut(
-                self._rule_runner, session, replay, cursor.before_us if is_over else cursor.time_us, is_over=is_over
-            )
+            reached_us = cursor.before_us if is_over else cursor.time_us
+            rule_past.reach_cut(self._rule_runner, session, replay, reached_us, is_over=is_over)
             if replay.is_live:  # otherwise the backlog may still repeat publications from below the cut
                 self._finished.apply(replay, cursor.time_us)
             replay.end, replay.is_live = None, replay.backlog is not None

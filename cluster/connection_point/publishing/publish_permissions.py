@@ -22,10 +22,7 @@ REFUSED: Final = b"\xc1"
 
 @dataclass(slots=True)
 class RefusedPublications:
-    """Remembers why a connection's publications were refused, until they are acknowledged.
-
-    `reasons` is keyed by sequence number.
-    """
+    """Stores why a connection's publications were refused, by sequence number, until they are acknowledged."""
 
     reasons: dict[int, str] = field(default_factory=dict)
 

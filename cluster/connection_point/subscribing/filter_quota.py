@@ -66,9 +66,7 @@ class HeldFilters(dict[int, SubscriptionChange]):
             self._grow(size)
 
     def refusal(self, sizes: Mapping[int, int], limit: int | None) -> str:
-        """Check new filter sizes, by subscription number, against the quota. Return the error message, or "" if they
-        fit.
-        """
+        """Return why these new filter sizes, by subscription number, exceed the quota, or "" if they fit."""
         account = self.account
         if account is None or limit is None:
             return ""

@@ -358,9 +358,7 @@ class SubscriptionIntake:
         self._client_departure.schedule_check()
 
     def ask_for_retained(self) -> None:
-        """After a recovery, resume the delivery of retained publications to subscriptions that had not received them
-        all.
-        """
+        """Resume the deliveries of retained messages that a recovery has interrupted."""
         for number, session in self._table.sessions.items():
             for initial in session.subscriptions.serving.values():
                 held = session.subscriptions.held.get(initial.number)

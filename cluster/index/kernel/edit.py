@@ -100,10 +100,7 @@ def _renumber(m: int, old: int, new: int, leaving: int) -> None:
 
 @compiled
 def add(m: int, subscription: int, client: int) -> None:
-    """Add or replace a subscription.
-
-    `packing.pack` must already have parsed its filter into the buffer S_INPUT.
-    """
+    """Add or replace a subscription, whose filter `packing.pack` has parsed into S_INPUT."""
     at = m + S_INPUT
     conjunctions = load64(at)
     at += 8

@@ -2,6 +2,15 @@
 
 This state is valid until the next publication is loaded. Only the numeric values in A_ROW last for the whole group of
 publications that is searched together.
+
+`m` is the address of the index's memory, and `layout.py` describes its regions. Each publication has a new *stamp*. To
+*mark* predicate p is to store that stamp at `LIVE + 16 * p + 8`; attribute a is marked as present at `LIVE + 16 * a`.
+
+String predicates are tested one by one, so a direct-mapped cache stores which of them a value satisfies. Byte offsets:
+
+    slot (24 bytes)   0: hash of the value    8: A_VERSION << 24 | attribute    16: ref of the entry, or 0 if empty
+    entry             0: used by the pool     8: length of the value (u32)      12: number of true predicates (u32)
+                      16: the value, padded to a multiple of 8 bytes, and then the true predicates (u32 each)
 """
 
 from __future__ import annotations
@@ -87,6 +96,7 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
         and load32(m + ref + 8) == length
         and strings.equal(m + ref + 16, text, length)
     ):
+        # A cache miss: test each of the attribute's string predicates, and collect the true ones in S_TRUE.
         found = 0
         predicate = load32(m + A_LISTED + 4 * attribute)
         while predicate:
@@ -98,7 +108,7 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
         ref = 0
         if length <= _CACHED_VALUE_MAX and found <= _CACHED_TRUE_MAX:
             ref = _remember(m, slot, key, version, text, length, found)
-        if ref == 0:
+        if ref == 0:  # too large to cache
             for index in range(found):
                 predicate = load32(m + S_TRUE + 4 * index)
                 store32(m + S_ACTIVE + 4 * active, predicate)
@@ -116,6 +126,7 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
 
 @compiled
 def forget(m: int, slot: int) -> None:
+    """Empty a slot of the cache, and free its entry."""
     ref = load64(slot + 16)
     if ref:
         size = 16 + (load32(m + ref + 8) + 7) // 8 * 8 + 4 * load32(m + ref + 12)
@@ -155,8 +166,8 @@ def _mark_affixes(m: int, attribute: int, text: int, length: int, active: int) -
     stamp = load64(m + H_STAMP)
     weight = load_double(m + H_WEIGHT)
     ref = m + load64(m + A_AFFIXES + 8 * attribute)
-    for side in range(2):
-        lengths = load64(ref + predicates.AFFIX_LENGTHS + 8 * side)
+    for side in range(2):  # 0 for prefixes, 1 for suffixes
+        lengths = load64(ref + predicates.AFFIX_LENGTHS + 8 * side)  # bit n is set if some affix has n bytes
         while lengths:
             affix = lowest_bit(lengths)
             lengths &= lengths - 1
@@ -208,6 +219,8 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
     store_double(m + H_WEIGHT, weight * _GROWTH)
     present = 0
     for index in range(attributes):
+        # The parser (`walk.py`) gives each attribute four words: the hash of its name; `place`, which is the name's
+        # offset | length << 32 | kind << 48; the value; and `other`, a string's hash or a number as a double.
         at = entry + ENTRY_BYTES * index
         place = load64(at + 8)
         attribute = predicates.find_attribute(m, load64(at), payload + (place & _LOW_32), (place >> 32) & 0xFFFF)
@@ -246,7 +259,7 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
             _put_in_row(m, attribute, slot, number)
             if sampled and load64(m + A_SAMPLE + 8 * attribute):
                 filing.add_to_sample(m, attribute, number)
-        token = 0
+        token = 0  # the equality predicate that this value makes true, if any
         if kind != NIL and load32(m + A_VALUES + 4 * attribute):
             token = predicates.find_equal(m, attribute, kind, bits, text_hash, payload + (bits & _LOW_32))
             if token:

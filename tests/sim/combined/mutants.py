@@ -171,7 +171,7 @@ MUTANTS = {
         "interest.boxes._range", lambda old, atom: old(replace(atom, negated=False) if type(atom) is OneOf else atom)
     ),
     "unannounced-attribute-passes": returns("interest.announcement.Announcement.misfit", ""),
-    "awake-without-confirmation": returns(".interest.awake.Awake._has_heard", value=True),
+    "awake-without-confirmation": returns(".interest.awake.Awake._is_up_to_date", value=True),
     "lost-source-forgotten": returns(".interest.awake.Awake.lose"),
     "passive-wakes": returns(".interest.wishes.wakes", value=True),
 }

@@ -30,7 +30,7 @@ RUN_BYTES = 200
 Columns = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """The columns of a notification batch that the history keeps: `runs`, `run`, `sequence`, `matches`, `numbers`."""
 
-Kept = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
+HistoryEntry = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """One batch of sent or dropped notifications in the history.
 
 The fields are the session, the notifications sent to it so far (0 for a drop), the drop reason, the size, and the
@@ -58,9 +58,9 @@ class Recent:
 
     def __init__(self, limit: int = BYTES) -> None:
         self._limit = limit
-        self._sent: deque[Kept] = deque()
+        self._sent: deque[HistoryEntry] = deque()
         self._sent_bytes = 0
-        self._dropped: deque[Kept] = deque()
+        self._dropped: deque[HistoryEntry] = deque()
         self._dropped_bytes = 0
         self.accepted: deque[Run] = deque(maxlen=FRAMES)
         """The publication batches (runs) of the latest Publish frames. `PublicationIntake` appends them."""
@@ -80,7 +80,7 @@ class Recent:
         keep = self._sent.append
         for chunk in chunks:
             run, numbers = chunk.run, chunk.numbers
-            before += len(run) >> 2
+            before += len(run) >> 2  # the column has four bytes per notification
             size = CHUNK_BYTES + RUN_BYTES * (len(chunk.runs) - 1) + 4 * len(run) + len(numbers)
             self._sent_bytes += size
             keep((session, before, "", size, chunk.runs, run, chunk.sequence, chunk.matches, numbers))
@@ -106,15 +106,15 @@ class Recent:
     def find(self, session: int, publisher: str, sequence: int) -> RememberedNotification | None:
         """Return the session's newest notification of this publication, or None if the history has none."""
         needle = sequence.to_bytes(8, "little")
-        for memory in (self._sent, self._dropped):
-            for kept in reversed(memory):
-                if kept[0] == session and needle in kept[_SEQUENCE]:
-                    _, upto, reason, _, runs, run, sequences, matches, own_numbers = kept
+        for history in (self._sent, self._dropped):
+            for entry in reversed(history):
+                if entry[0] == session and needle in entry[_SEQUENCE]:
+                    _, upto, reason, _, runs, run, sequences, matches, own_numbers = entry
                     found = look((runs, run, sequences, matches, own_numbers), publisher, sequence)
                     if found is not None:
-                        place, taken_us, numbers = found
-                        own = 0 if reason else upto - (len(run) >> 2) + place + 1
-                        return RememberedNotification(own, reason, taken_us, numbers)
+                        row, taken_us, numbers = found
+                        ordinal = 0 if reason else upto - (len(run) >> 2) + row + 1
+                        return RememberedNotification(ordinal, reason, taken_us, numbers)
         return None
 
     def drops(self, session: int, number: int) -> dict[str, int]:
@@ -161,12 +161,12 @@ def look(kept: Columns, publisher: str, sequence: int) -> tuple[int, int, list[i
     runs, run, sequences, matches, numbers = kept
     if sequence.to_bytes(8, "little") not in sequences:
         return None  # a cheap check that avoids unpacking the columns
-    of = columns.unpack(columns.UINT32, run)
-    places = columns.unpack(columns.UINT64, sequences)
-    for place in range(len(places) - 1, -1, -1):
-        if places[place] == sequence and runs[of[place]][0] == publisher:
+    run_indexes = columns.unpack(columns.UINT32, run)
+    row_sequences = columns.unpack(columns.UINT64, sequences)
+    for row in range(len(row_sequences) - 1, -1, -1):
+        if row_sequences[row] == sequence and runs[run_indexes[row]][0] == publisher:
             counts = columns.unpack(columns.UINT32, matches)
-            begin = sum(islice(counts, place))
-            own = columns.unpack(columns.UINT32, numbers)[begin : begin + counts[place]]
-            return place, runs[of[place]][-1], list(own)
+            begin = sum(islice(counts, row))
+            row_numbers = columns.unpack(columns.UINT32, numbers)[begin : begin + counts[row]]
+            return row, runs[run_indexes[row]][-1], list(row_numbers)
     return None

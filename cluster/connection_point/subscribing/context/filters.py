@@ -67,10 +67,7 @@ class Filing:
         self._job: FilterJob[NormalisedTree] | None = None
 
     def job(self, permission: Permission, limits: FilterLimits) -> FilterJob[NormalisedTree]:
-        """Return the job that normalises this filter.
-
-        The worker process can run the job before its result is needed.
-        """
+        """Return the job that normalises this filter, which the worker process can run in advance."""
         if self._job is None or self._job.task.permission is not permission:
             self._job = FilterJob(TreeTask(self._tree, permission, limits))
         return self._job
@@ -324,9 +321,7 @@ class ContextFilters:
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
     def takes_retained(self, number: int, one: RetainedPublication) -> bool:
-        """Return whether to deliver a retained publication: it matches the current values and was not delivered
-        before.
-        """
+        """Return whether a retained message matches the current values and has not been delivered before."""
         key = number, one.publisher, one.instance, one.sequence
         if key in self._had:
             self._had.move_to_end(key)

@@ -213,19 +213,19 @@ async def test_the_next_home_dies_while_it_takes_over() -> None:
 
 def test_the_coordinator_knows_the_home_while_two_have_the_session() -> None:
     sessions = SessionRegistry()
-    sessions.durables(0, DurableHomes([], []))
-    sessions.durables(1, DurableHomes(["lab"], []))
+    sessions.update_homes(0, DurableHomes([], []))
+    sessions.update_homes(1, DurableHomes(["lab"], []))
     asked = FindHome("lab", 3)
-    assert sessions.home(0, asked, (0, 1)) == 1
-    sessions.durables(0, DurableMoved("lab"))
-    assert sessions.home(1, asked, (0, 1)) == 0
-    sessions.durables(1, DurableHomes(["lab"], []))  # it has not heard of it yet, and its lane was down
-    assert sessions.home(0, asked, (0, 1)) == 1
-    sessions.durables(1, DurableEnded("lab"))
-    assert sessions.home(1, asked, (0, 1)) == 0
-    assert sessions.durable == 1
-    sessions.durables(0, DurableEnded("lab"))
-    assert sessions.durable == 0
+    assert sessions.find_or_assign_home(0, asked, (0, 1)) == 1
+    sessions.update_homes(0, DurableMoved("lab"))
+    assert sessions.find_or_assign_home(1, asked, (0, 1)) == 0
+    sessions.update_homes(1, DurableHomes(["lab"], []))  # it has not heard of it yet, and its lane was down
+    assert sessions.find_or_assign_home(0, asked, (0, 1)) == 1
+    sessions.update_homes(1, DurableEnded("lab"))
+    assert sessions.find_or_assign_home(1, asked, (0, 1)) == 0
+    assert sessions.durable_count == 1
+    sessions.update_homes(0, DurableEnded("lab"))
+    assert sessions.durable_count == 0
 
 
 @simulated
