@@ -1,4 +1,4 @@
-"""Measure the README's performance table in one sitting, with each row's peers in the same run.
+"""Measure the README's performance table, with each row's peers in the same run.
 
     uv run python -m bench.headlines                          # on an idle machine; writes bench/headlines.json
     uv run python -m tests.docs.generate                      # copies the table to the README and the manual
@@ -113,7 +113,7 @@ def markdown(results: dict[str, Any]) -> str:
     machine = results["environment"]
     rows = [row for name, run in results["runs"].items() for row in ROWS[name](run["output"])]
     lines = [
-        f"These results were measured in one sitting on one machine ({machine['processor']}, {machine['cores']} cores,"
+        f"These results were measured on one machine ({machine['processor']}, {machine['cores']} cores,"
         f" Python {machine['python']}), which also ran the clients.",
         "",
         "| workload | Kittiwake | other brokers |",

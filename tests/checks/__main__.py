@@ -1,4 +1,4 @@
-"""The commands of `.ci/release` and `.ci/soak`. docs/internals/testing.md describes them."""
+"""The commands of `.ci/release` and `.ci/soak`. docs/internals/releasing.md describes them."""
 
 from __future__ import annotations
 

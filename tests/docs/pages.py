@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from docs.site.hooks import anchor
 from tests.docs.docstrings import table
 
 HEADING = re.compile(r"(#{2,3}) (.+)")
@@ -18,11 +19,6 @@ class Topic(NamedTuple):
     title: str
     headings: str
     """A regular expression that matches the first words of the headings that belong on this page."""
-
-
-def anchor(heading: str) -> str:
-    """Return the anchor that GitHub derives from a heading."""
-    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
 
 
 def split(paragraphs: Iterable[str], topics: Sequence[Topic]) -> dict[Topic, list[str]]:

@@ -7,9 +7,9 @@ from functools import cache
 import pytest
 
 from actors.commands.settings import sections
+from docs.site.hooks import anchor
 from tests.docs.generate import TOPICS
 from tests.docs.links_support import PAGES
-from tests.docs.pages import anchor
 from tests.support.manual import DOCS, ROOT, blocks, page
 
 PRODUCT = ("actors", "autoscaler", "cluster")

@@ -1,0 +1,35 @@
+name: Checks
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  checks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # `.ci/setup` installs Debian's packages as root. Ubuntu has Chromium only as a snap.
+      image: python:3.11-bookworm
+      # The tests create network namespaces and wait for orphaned processes to be reaped. Ray needs shared memory.
+      options: --privileged --init --shm-size 2g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # Some tests run the code of earlier releases.
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Let git read the checkout, which belongs to the runner's user
+        run: git config --system --add safe.directory '*'
+      # The runner's own HOME does not belong to root either.
+      - run: HOME=/root .ci/run
