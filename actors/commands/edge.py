@@ -76,7 +76,7 @@ def edge() -> None:
 @click.option(
     "--fresh",
     is_flag=True,
-    help="Discard the durable sessions and retained publications in the data directory. The outbox is kept.",
+    help="Discard the durable sessions and retained messages in the data directory. The outbox is kept.",
 )
 @click.option("--upstream", "url", metavar="URL", help="The cluster to which readings are forwarded.")
 @click.option("--user", metavar="NAME", help="User name for the login upstream.")

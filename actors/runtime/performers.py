@@ -34,7 +34,7 @@ class Supervisor(Protocol):
 
 
 class SessionWriter(Protocol):
-    """Writes a connection point's durable sessions and retained publications to disk."""
+    """Writes a connection point's durable sessions and retained messages to disk."""
 
     def write(self, batch: Store) -> None:
         """Queue a write batch behind all earlier ones, and call `Shell.stored` once it is durable."""

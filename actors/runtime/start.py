@@ -417,7 +417,7 @@ async def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config
 
 
 async def _open_sessions(shell: Shell, slot: int, incarnation: int, config: Config) -> JournalRestored:
-    """Attach a connection point's session store, and return the durable sessions and retained publications in it.
+    """Attach a connection point's session store, and return the durable sessions and retained messages in it.
 
     Waits while the disk is full or the store is unavailable. Raises StoreError if the data cannot be read.
     """

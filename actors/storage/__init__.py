@@ -15,7 +15,7 @@ store                 the coordinator's state and its history of operations, in 
 postgres_coordinator  the coordinator's state in PostgreSQL
 lease                 records which coordinator is active, and its address
 store_calls           runs the coordinator's calls to the store off its event loop
-session_stores selects the store of a connection point's durable sessions, valid publications and dead letters
+session_stores selects the store of a connection point's durable sessions, retained messages and dead letters
 session_store         the sessions in SQLite
 postgres_sessions     the sessions in PostgreSQL
 session_tables the tables and rows that both stores have

@@ -1,4 +1,4 @@
-"""A connection point's sessions, retained publications and dead letters in PostgreSQL.
+"""A connection point's sessions, retained messages and dead letters in PostgreSQL.
 
 The tables are those of `session_tables.py`, with the slot as an additional first key column. Every transaction is
 fenced by the slot's owner row, whose rank is the incarnation. The coordinator saves its incarnation counter before it

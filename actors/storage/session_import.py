@@ -52,7 +52,7 @@ def import_sessions(source: Path, config: Config) -> list[str]:
             sessions=len(saved.sessions), valid=sum(not is_note(one) for one in saved.retained), letters=len(letters)
         )
     return [
-        f"durable sessions: {totals['sessions']:,}, retained publications: {totals['valid']:,}, "
+        f"durable sessions: {totals['sessions']:,}, retained messages: {totals['valid']:,}, "
         f"dead letters: {totals['letters']:,}"
     ]
 

@@ -35,8 +35,8 @@ _EMITTED: Final = SavedRuleState.__struct_fields__.index("told")
 _CONTENTS = {
     SESSIONS: "whole durable sessions",
     FOLD_RECORDS: "rule state",
-    VALID: "retained publications",
-    REPLACING: "retained publications",
+    VALID: "retained messages",
+    REPLACING: "retained messages",
     BIRTHS: "Sparkplug aliases",
 }
 

@@ -1,6 +1,6 @@
 """A connection point's persistent data: `sessions-SLOT.db` in the data directory, and its dead letters.
 
-The SQLite file holds durable sessions, the state of their rules, valid publications and Sparkplug aliases. It is
+The SQLite file holds durable sessions, the state of their rules, retained messages and Sparkplug aliases. It is
 created on the first write, with mode 0600. Every commit is synced, so a write batch is atomic and survives a crash or
 power loss. The slot's current incarnation locks the file exclusively.
 

@@ -14,7 +14,7 @@ from cluster.connection_point.journal import Recovered, Write
 
 
 class StoredSessions(Protocol):
-    """The stored sessions, rule state, retained publications and dead letters of one slot."""
+    """The stored sessions, rule state, retained messages and dead letters of one slot."""
 
     is_remote: bool
     """Whether a call depends on a server, which may stop answering."""

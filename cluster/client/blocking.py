@@ -237,7 +237,7 @@ class BlockingClient:
     def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
     ) -> None:
-        """Withdraw a retained publication; see `Client.unpublish`."""
+        """Withdraw a retained message; see `Client.unpublish`."""
         self._thread.run(self._client.unpublish(sequence, instance=instance, key=key))
 
     def publish_many(
@@ -540,7 +540,7 @@ class BlockingSubscription(BlockingStream[Subscription]):
         return self._stream.selected
 
     def caught_up(self) -> list[Notification]:
-        """Wait for the retained publications of `initial="valid"` and return them; see `Subscription.caught_up`."""
+        """Wait for the retained messages of `initial="valid"` and return them; see `Subscription.caught_up`."""
         self._taken.extend(self._thread.run(self._stream.caught_up()))
         valid = []
         while self._taken and self._taken[0].initial:

@@ -77,7 +77,7 @@ class Notices:
         elif self._protocol.sets_aside:
             where = "on the cluster's disk"
             if waiting and waiting[-1].initial:
-                where += " once its retained publications have arrived, and block all other streams until then"
+                where += " once its retained messages have arrived, and block all other streams until then"
         else:
             where = "in this program, and block all other streams"
         advice = "read it, or close it"

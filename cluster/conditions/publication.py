@@ -57,7 +57,7 @@ class ResultLimits(NamedTuple):
     forget_ms: int
     """The idle time after which a rule evicts a key (`folding.forget_s`)."""
     valid_ms_max: int
-    """Maximum time to live of a retained publication (`valid.for_s_max`)."""
+    """Maximum time to live of a retained message (`valid.for_s_max`)."""
 
 
 class ResultPublication(NamedTuple):

@@ -310,13 +310,13 @@ class ChainedCondition(Settings, frozen=True):
 
 
 class ValidSettings(Settings, frozen=True):
-    """Limits on retained publications, which are those with `valid_for`.
+    """Limits on retained messages, which are those with `valid_for`.
 
     Above a limit, they are still delivered but not retained for later subscribers. New values for retained keys may use
-    up to twice the limits. Users who have few retained publications share a reserve of another quarter.
+    up to twice the limits. Users who have few retained messages share a reserve of another quarter.
 
-    publications: Maximum retained publications per connection point.
-    bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes. The results
+    publications: Maximum retained messages per connection point.
+    bytes: Memory limit for retained messages, counting each as its payload plus about 400 bytes. The results
     of conditions may take a quarter of it.
     for_s_max: The longest allowed `valid_for`, apart from `until unpublished`. MQTT's expiry intervals are exempt.
     forwarded: true lets `kittiwake link` forward the keys, validity and withdrawals of publications from the SDK. They

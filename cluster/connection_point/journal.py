@@ -151,7 +151,7 @@ class RemovePublisher(NamedTuple):
 
 
 class SaveRetained(NamedTuple):
-    """Insert or replace a retained publication, identified by (publisher, instance, sequence).
+    """Insert or replace a retained message, identified by (publisher, instance, sequence).
 
     `settled`, `key` and `version` have the same meaning as in the store of retained messages (`retained/store.py`).
     """
@@ -162,7 +162,7 @@ class SaveRetained(NamedTuple):
     time_us: int
     """When the publication was accepted, in microseconds since 1970."""
     until_us: int | None
-    """When the retained publication expires, in microseconds since 1970; None if it stays until withdrawn."""
+    """When the retained message expires, in microseconds since 1970; None if it stays until withdrawn."""
     settled: bool
     payload: bytes
     key: str = ""
@@ -170,7 +170,7 @@ class SaveRetained(NamedTuple):
 
 
 class RemoveRetained(NamedTuple):
-    """Delete a retained publication that has expired, was replaced or withdrawn, or has moved elsewhere."""
+    """Delete a retained message that has expired, was replaced or withdrawn, or has moved elsewhere."""
 
     publisher: str
     instance: int
@@ -178,7 +178,7 @@ class RemoveRetained(NamedTuple):
 
 
 class SaveWithdrawal(NamedTuple):
-    """Record that a retained publication was withdrawn, so that a retransmission does not restore it."""
+    """Record that a retained message was withdrawn, so that a retransmission does not restore it."""
 
     publisher: str
     instance: int
@@ -186,7 +186,7 @@ class SaveWithdrawal(NamedTuple):
 
 
 class RemoveWithdrawal(NamedTuple):
-    """Delete the record that a retained publication was withdrawn. Only the most recent records are kept."""
+    """Delete the record that a retained message was withdrawn. Only the most recent records are kept."""
 
     publisher: str
     instance: int
@@ -260,7 +260,7 @@ class Recovered(NamedTuple):
     took: list[SaveWatermark]
     retained: list[SaveRetained]
     withdrawals: list[SaveWithdrawal]
-    """The records of withdrawn retained publications, from oldest to newest."""
+    """The records of withdrawn retained messages, from oldest to newest."""
     listening_us: int = 0
     """When the connection point last recorded that it was alive, in microseconds since 1970; 0 if never."""
     births: list[SaveBirth] = []  # noqa: RUF012

@@ -1,6 +1,6 @@
 """Notes about unacknowledged publications, which are stored until the acknowledgement.
 
-A note is stored as a retained publication that has expired, under the negated sequence number. It thus needs no table
+A note is stored as a retained message that has expired, under the negated sequence number. It thus needs no table
 of its own in each store, and earlier releases open the file and delete the note.
 """
 
@@ -30,7 +30,7 @@ class DueWill(msgspec.Struct, array_like=True, tag=1):
 
 
 class OlderValues(msgspec.Struct, array_like=True, tag=2):
-    """A retained publication's `RetainedEntry.older`."""
+    """A retained message's `RetainedEntry.older`."""
 
     sequences: list[int]
 

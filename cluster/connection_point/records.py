@@ -222,7 +222,7 @@ class ClientPublications:
     settled_in: int = 0
     """The journal batch that must be on disk before further acknowledgements."""
     claimed_in: int = 0
-    """The id of the client's latest request to replace a retained publication.
+    """The id of the client's latest request to replace a retained message.
 
     The client's acknowledgements wait until that request is complete.
     """
@@ -255,9 +255,9 @@ class ClientSubscriptions:
     """Whether a subscription was closed since the last flush, so that its queued notifications must be purged."""
     shared_any: bool = False
     serving: dict[int, Initial] = field(default_factory=dict)
-    """The new subscriptions still receiving retained publications. Live notifications wait until none remain."""
+    """The new subscriptions still receiving retained messages. Live notifications wait until none remain."""
     initials: dict[int, Initial] = field(default_factory=dict)
-    """The progress of sending retained publications to each new subscription.
+    """The progress of sending retained messages to each new subscription.
 
     An entry stays for as long as one of those publications may arrive again as a live match.
     """

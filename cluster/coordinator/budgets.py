@@ -101,8 +101,8 @@ class Budgets:
         yield _Budget(CLIENTS, "connections", "connections", OPEN_FILES, connections, "connections_possible")
         yield _Budget(RULES, "fold_bytes", "bytes of rule state", "folding.bytes", folding.exact_bytes)
         yield _Budget(RULES, "fold_rows", "keys of rules", "folding.client_keys", folding.total_keys)
-        yield _Budget(RETAINED, "valid_publications", "retained publications", "valid.publications", valid.publications)
-        yield _Budget(RETAINED, "valid_bytes", "bytes of retained publications", "valid.bytes", valid.bytes)
+        yield _Budget(RETAINED, "valid_publications", "retained messages", "valid.publications", valid.publications)
+        yield _Budget(RETAINED, "valid_bytes", "bytes of retained messages", "valid.bytes", valid.bytes)
         quotas = {key: limit for one in donors for key, limit in one.items() if key.startswith(QUOTA_LIMIT_GAUGE)}
         for key, limit in quotas.items():
             _, setting, subject = key.split(":", 2)

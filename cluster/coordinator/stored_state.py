@@ -74,7 +74,7 @@ class StoredState(msgspec.Struct, array_like=True):
     awaited: list[str] | None = None
     """While publishers wait (`start_gate.py`), the receivers that the launcher runs. Otherwise None."""
     lineage: str = ""
-    """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
+    """Changes when the cluster keeps its id but loses retained messages, as in a restore from a backup."""
     definers: dict[str, str] = {}
     """The `User.identity` of each user who has defined a condition, by name."""
     processes: dict[int, str] = {}

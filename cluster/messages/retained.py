@@ -9,7 +9,7 @@ import msgspec
 
 
 class RetainedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A retained publication and its remaining lifetime."""
+    """A retained message and its remaining lifetime."""
 
     publisher: str
     instance: int
@@ -35,7 +35,7 @@ class RetainedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
 
 
 class FindRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):
-    """Request the retained publications that match a filter."""
+    """Request the retained messages that match a filter."""
 
     query: int
     after: tuple[str, int, int] | None
@@ -46,7 +46,7 @@ class FindRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
 
 
 class FoundRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=2, gc=False):
-    """One page of the retained publications that match a FindRetained query, in order."""
+    """One page of the retained messages that match a FindRetained query, in order."""
 
     query: int
     publications: list[RetainedPublication]
@@ -54,7 +54,7 @@ class FoundRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     """The cursor for the next page, unless `ended` is set."""
     ended: bool
     floor: int = 0
-    """The version below which the sender's retained publications need no check for older duplicates.
+    """The version below which the sender's retained messages need no check for older duplicates.
 
     If one of them has a lower version, all older publications with its key are already deleted.
     """
@@ -69,7 +69,7 @@ class RetainedSearches(msgspec.Struct, frozen=True, array_like=True, tag_field="
 
 
 class WithdrawRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
-    """Withdraw the retained publication with this sequence number, for the given publisher instances (None for all)."""
+    """Withdraw the retained message with this sequence number, for the given publisher instances (None for all)."""
 
     query: int
     publisher: str
@@ -89,14 +89,14 @@ class WithdrawnRetained(msgspec.Struct, frozen=True, array_like=True, tag_field=
 
 
 class TakeRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):
-    """A departing connection point asks the receiver to take over these retained publications."""
+    """A departing connection point asks the receiver to take over these retained messages."""
 
     query: int
     publications: list[RetainedPublication]
 
 
 class TakenRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=6, gc=False):
-    """The reply to a request to take over retained publications. `taken` is false if the replier is also departing."""
+    """The reply to a request to take over retained messages. `taken` is false if the replier is also departing."""
 
     query: int
     taken: bool
@@ -128,7 +128,7 @@ class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
 class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=16, gc=False):
     """The reply to FindKeys, with the publications that are retained under the requested keys.
 
-    `version` is at least the highest version of a retained publication that the sender knows.
+    `version` is at least the highest version of a retained message that the sender knows.
     """
 
     query: int
@@ -144,7 +144,7 @@ class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content
 
 
 class ReplaceRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
-    """Announces new retained publications by key, so that the receiver deletes its older ones with those keys."""
+    """Announces new retained messages by key, so that the receiver deletes its older ones with those keys."""
 
     query: int
     claims: list[tuple[str, int, str, int, int]]
@@ -152,7 +152,7 @@ class ReplaceRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="c
 
 
 class ReplacedRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):
-    """Confirms that the retained publications named in a ReplaceRetained message were replaced.
+    """Confirms that the retained messages named in a ReplaceRetained message were replaced.
 
     `higher` lists the exceptions: keys that already hold a newer publication.
     """
@@ -160,7 +160,7 @@ class ReplacedRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="
     query: int
     higher: list[tuple[str, KeyHolder]]
     may_have_copy: bool = False
-    """Whether a peer may have a retained publication that the sender deleted. ReplaceRetained is then resent."""
+    """Whether a peer may have a retained message that the sender deleted. ReplaceRetained is then resent."""
 
 
 AboutRetained = (

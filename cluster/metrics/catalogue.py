@@ -461,10 +461,10 @@ STATE = (
     ),
     _gauge("limit_used_percent", CONNECTION_POINT, "Use of the nearest limit, which `kittiwake status` names from 80."),
     _gauge("memory_used_percent", CONNECTION_POINT, "Memory use of the whole machine or container, on Linux."),
-    _gauge("valid_publications", CONNECTION_POINT, "Valid publications retained for later subscribers."),
+    _gauge("valid_publications", CONNECTION_POINT, "Messages retained for later subscribers."),
     _gauge("valid_full", CONNECTION_POINT, "1 while there is no capacity to retain further topics or keys, else 0."),
-    _gauge("valid_bytes", CONNECTION_POINT, "Memory used by valid publications."),
-    _counter("valid_given", CONNECTION_POINT, "Valid publications delivered to new subscriptions."),
+    _gauge("valid_bytes", CONNECTION_POINT, "Memory used by retained messages."),
+    _counter("valid_given", CONNECTION_POINT, "Retained messages delivered to new subscriptions."),
     _gauge("sources", CONNECTION_POINT, "Announced sources of the connected clients."),
     _gauge(
         "sources_wanted", CONNECTION_POINT, "Announced sources that are wanted, or whose interest is not known yet."

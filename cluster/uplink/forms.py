@@ -30,7 +30,7 @@ STAMPED = ("edge.", "origin.")
 NOTICE = "notice"
 """The label of a withdrawal that is no MQTT message. It is applied upstream, but is not a reading to send or count."""
 KEYLESS = "keyless"
-"""The label of a withdrawal that cannot be applied upstream, because the valid publication has no key."""
+"""The label of a withdrawal that cannot be applied upstream, because the retained message has no key."""
 
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _encode = msgspec.msgpack.Encoder().encode

@@ -44,7 +44,7 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def stored_key(self) -> str:
-        """The key of the reading in the outbox. A valid publication without a key gets one that no other has."""
+        """The key of the reading in the outbox. A retained message without a key gets one that no other has."""
         if self.key or not self.valid_for_ms:
             return self.key
         return f"\x01{self.instance} {self.sequence} {self.publisher}"

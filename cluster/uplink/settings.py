@@ -103,7 +103,7 @@ class DownSettings(Settings, frozen=True):
 
     filters: A publication comes down if it matches one of these filters, which see the topics as they are upstream.
     expires: A publication that is older than this is dropped, so that no stale command arrives after an outage. An MQTT
-    message's own expiry interval applies too. Retained publications have only their own expiry.
+    message's own expiry interval applies too. Retained messages have only their own expiry.
     """
 
     filters: tuple[str, ...] = ()

@@ -247,7 +247,7 @@ class Permission:
         self._rights.check_alternatives(values, alternatives)
 
     def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
-        """Rewrite the key of a retained publication so that it cannot replace another user's retained message.
+        """Rewrite the key of a retained message so that it cannot replace another user's retained message.
 
         If the role sets the topic, that topic is the key of all the user's retained MQTT messages. If the role sets or
         restricts the topic, an SDK key that is not one of the user's topics becomes `#USER/KEY`.
@@ -255,7 +255,7 @@ class Permission:
         return self._rights.key(key, is_mqtt=is_mqtt)
 
     def may_replace(self, payload: bytes) -> bool:
-        """Return whether the user could have published this retained publication, and may therefore replace it."""
+        """Return whether the user could have published this retained message, and may therefore replace it."""
         return self.unrestricted_publish or self._rights.may_replace(payload)
 
     def __eq__(self, other: object) -> bool:

@@ -347,7 +347,7 @@ class PublishingRights:
                     raise NotPermittedError(f"permission: the topic has another {name} than the publication")
 
     def key(self, key: str, *, is_mqtt: bool) -> str:
-        """Rewrite a retained publication's key so it cannot replace others'; see `Permission.replacing_key`."""
+        """Rewrite a retained message's key so it cannot replace others'; see `Permission.replacing_key`."""
         if self._topic is not None:
             own = retained_key(self._topic)
             if is_mqtt or key == own:
@@ -365,7 +365,7 @@ class PublishingRights:
         return any(conjunction_holds(atoms, {_TOPIC: key}) for atoms in self._topic_form)
 
     def may_replace(self, publication: bytes) -> bool:
-        """Return whether the user could have published this retained publication, and may therefore replace it."""
+        """Return whether the user could have published this retained message, and may therefore replace it."""
         if is_split(publication):
             return all(self.may_replace(_encode(one)) for one in readings_in(decode_values(publication)))
         try:

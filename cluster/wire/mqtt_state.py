@@ -41,7 +41,7 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     key: str
     """The key under which the publication is retained, or "".
 
-    If `valid_for_ms` is 0, the retained publication with this key is withdrawn instead.
+    If `valid_for_ms` is 0, the retained message with this key is withdrawn instead.
     """
     home: int | None = None
     """For a retransmission, the `Run.home` of the original."""

@@ -17,7 +17,7 @@ from cluster.wire.results import SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 RECORD_ATTRIBUTES: Final = frozenset({"ngsi.subscription", "ngsi.writer"})
 """The attributes of the publications in which the NGSI server keeps its own state. Only that server receives them."""
 NGSI_USER: Final = "ngsi.user"
-"""The user whose share of the retained publications an entity or a subscription takes."""
+"""The user whose share of the retained messages an entity or a subscription takes."""
 CHANGE_ATTRIBUTES: Final = frozenset({"ngsi.change", "ngsi.notify", NGSI_USER})
 """The NGSI server's own attributes in an entity's publication. Other subscribers receive the entity without them."""
 GATEWAY_STAMPS: Final = frozenset({"edge.time", "edge.time_error", "edge.publisher"})

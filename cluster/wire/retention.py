@@ -37,7 +37,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def marked(publication: bytes, valid_for_ms: int, key: str, *, attributes_max: int, string_bytes: int) -> bytes:
-    """Return a retained publication with its mark, or unchanged if it has a content, is malformed or has no space."""
+    """Return a retained message with its mark, or unchanged if it has a content, is malformed or has no space."""
     try:
         attributes = _decode(publication)
         text = msgspec.msgpack.decode(attributes.pop(CONTENT), type=str) if CONTENT in attributes else PER_SEPARATOR
@@ -69,7 +69,7 @@ def withdrawal_notice(key: str, client_id: str) -> bytes:
 
 
 def removal_notice(key: str, origin: tuple[str, int, int], publication: bytes) -> bytes:
-    """Return the notice that a well-formed retained publication was removed. `key` is "" if it had none.
+    """Return the notice that a well-formed retained message was removed. `key` is "" if it had none.
 
     The notice has no more attributes than the publication if that has a content or a mark, as an uplink requires.
     """

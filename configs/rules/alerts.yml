@@ -330,7 +330,7 @@ groups:
         annotations:
           summary: "the disk of the data directory is full"
           description: >-
-            Durable sessions, valid publications and their publishers are waiting, as are scaling and recovery. No
+            Durable sessions, retained messages and their publishers are waiting, as are scaling and recovery. No
             acknowledged data is lost, and work resumes when you free some space. `kittiwake status` names the waiting
             processes.
       # The gauge rises only when a write has taken 30 s.
@@ -350,7 +350,7 @@ groups:
         annotations:
           summary: "PostgreSQL is unreachable, full or read-only"
           description: >-
-            Durable sessions, valid publications, the matched output and their publishers are waiting, as are scaling
+            Durable sessions, retained messages, the matched output and their publishers are waiting, as are scaling
             and recovery. No acknowledged data is lost, and work resumes when the database returns. `kittiwake status`
             names the waiting processes, and their log gives the error.
       # A single failed write is retried. More than one failure per minute for five minutes suggests a broken disk or

@@ -1,6 +1,6 @@
 """One measured quantity at one station: its newest reading, its running means, and when they crossed a limit.
 
-A reading may arrive live, as a retained publication for each new subscription, and from the history. It is counted
+A reading may arrive live, as a retained message for each new subscription, and from the history. It is counted
 once.
 
 The newest reading is the one with the latest timestamp, so a late arrival does not replace it. The exception is a much
@@ -122,7 +122,7 @@ class StationSeries:
         came_later = accepted_s >= self._accepted_s
         if publisher != self.publisher and abs(behind_s) > RESTART_S:
             if behind_s < 0 and not came_later:
-                return  # a retained publication from before the series restarted
+                return  # a retained message from before the series restarted
             if behind_s > 0 and came_later:
                 self._hours.clear()
                 self._times_s.clear()

@@ -13,7 +13,7 @@ inbox          the queue of one stream
 columns        decoding of Notify frames
 positions      acknowledgements in a durable session
 durable        moving durable notifications between inboxes and back to the broker
-served         deduplication of retained publications
+served         deduplication of retained messages
 unread         detection of streams that are not being read
 move           draining the old connection during a migration
 """

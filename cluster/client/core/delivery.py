@@ -81,7 +81,7 @@ class Delivery:
         self.watermarks = Watermarks(_PUBLISHERS_KEPT)
         self.wide: Inbox | None = None
         self._served: dict[int, Served] = {}
-        """For each subscription with initial="valid", the retained publications that it has received."""
+        """For each subscription with initial="valid", the retained messages that it has received."""
         self._served_in_context = ServedInContext()
         self._pasts: dict[int, ServedPast] = {}
         """The position of each subscription with `since`, by number."""
@@ -122,7 +122,7 @@ class Delivery:
     def open(self, number: int, inbox: Inbox, *, valid: bool = False) -> None:
         """Route a subscription's notifications to the inbox.
 
-        With `valid`, the retained publications that it receives are deduplicated too.
+        With `valid`, the retained messages that it receives are deduplicated too.
         """
         if valid:
             self._served[number] = Served()
@@ -133,7 +133,7 @@ class Delivery:
     def follow_context(self, number: int) -> None:
         """Enable per-notification deduplication for a subscription whose filter has variables.
 
-        This only affects subscriptions that request retained publications.
+        This only affects subscriptions that request retained messages.
         """
         if number in self._served:
             self._served_in_context.numbers.add(number)
@@ -535,7 +535,7 @@ class Delivery:
         return touched
 
     def notify_retained(self, frame: NotifyValid, *, counted: bool) -> set[Inbox]:
-        """Dispatch the retained publications that the subscription has not received yet. Otherwise like `notify`.
+        """Dispatch the retained messages that the subscription has not received yet. Otherwise like `notify`.
 
         Args:
             counted: Whether the frame uses the current connection's credit, and is already included in `received`.
@@ -544,7 +544,7 @@ class Delivery:
         try:
             number = struct.pack("<I", frame.number)
         except struct.error as error:
-            raise CodecError(f"valid publications for subscription {frame.number}") from error
+            raise CodecError(f"retained messages for subscription {frame.number}") from error
         ones = b"\1\0\0\0" * count
         columns = Notify(frame.runs, frame.run, frame.sequence, frame.lengths, ones, number * count, frame.payload)
         of_run, sequences, lengths, _ = columns_of(columns)

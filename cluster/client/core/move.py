@@ -143,7 +143,7 @@ class FormerSession:
                 self._held[one.key] = one
 
     def hold_retained(self, frame: NotifyValid) -> None:
-        """Buffer a frame of retained publications from the new connection until the old one has closed."""
+        """Buffer a frame of retained messages from the new connection until the old one has closed."""
         self._held_retained.append(frame)
 
     def end(self) -> set[Inbox]:
@@ -169,7 +169,7 @@ class FormerSession:
     def disconnected(self) -> None:
         """Handle the loss of the new connection during a migration.
 
-        Its buffered notifications are kept, but no longer use credit. Buffered rule results and retained publications
+        Its buffered notifications are kept, but no longer use credit. Buffered rule results and retained messages
         are discarded.
         """
         self._held_results.clear()  # the rules restart on the next connection

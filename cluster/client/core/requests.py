@@ -126,7 +126,7 @@ class _Entry:
 
     def __init__(self, policy: str, valid: bool) -> None:
         self.valid = valid
-        """Whether the subscription asks for the retained publications each time it is opened or restored."""
+        """Whether the subscription asks for the retained messages each time it is opened or restored."""
         self.filter: str | None = None
         """The subscription's filter as last confirmed by the broker, or None while it is opening."""
         self.policy = policy
@@ -187,7 +187,7 @@ class Requests:
         *,
         valid: bool = False,
     ) -> Request:
-        """Request a subscription under a new number. With `valid`, it first receives the retained publications.
+        """Request a subscription under a new number. With `valid`, it first receives the retained messages.
 
         A policy that ends with PASSIVE opens a subscription that wakes no sources.
 
@@ -222,7 +222,7 @@ class Requests:
     def unpublish(
         self, instance: int | None, sequence: int, settled: Callable[[Request], None] | None = None, key: str = ""
     ) -> Request:
-        """Request the withdrawal of a retained publication. The arguments are as in the Unpublish frame."""
+        """Request the withdrawal of a retained message. The arguments are as in the Unpublish frame."""
         return self._request("unpublish", NO_NUMBER, "", "", settled, instance, sequence, key)
 
     def set_aside(self, numbers: bytes, kept: bytes, settled: Callable[[Request], None]) -> Request:

@@ -1,6 +1,6 @@
-"""Deduplicate the retained publications that a subscription with initial="valid" receives.
+"""Deduplicate the retained messages that a subscription with initial="valid" receives.
 
-The broker resends all retained publications on each new connection. Each publisher's publications arrive in order, so
+The broker resends all retained messages on each new connection. Each publisher's publications arrive in order, so
 two watermarks per publisher identify the new ones: the last retained one received and, if the previous connection
 delivered all retained ones, the last live one received on it. Only the PUBLISHERS_KEPT most recent publishers are
 tracked, so others can be duplicated.
@@ -21,7 +21,7 @@ NOTIFICATIONS_KEPT = 10_000
 
 
 class Served:
-    """Tracks the retained publications that one subscription has received."""
+    """Tracks the retained messages that one subscription has received."""
 
     __slots__ = ("_given", "_live", "_whole", "complete")
 
@@ -30,16 +30,16 @@ class Served:
         self._live: Watermarks | None = None
         self._whole = False
         self.complete = False
-        """Whether all retained publications have arrived on the current connection."""
+        """Whether all retained messages have arrived on the current connection."""
 
     def take(self, publisher: Key, sequence: int) -> bool:
-        """Record a retained publication, and return whether it is new to the subscription."""
+        """Record a retained message, and return whether it is new to the subscription."""
         if self._live is not None and sequence <= self._live.upto(publisher):
             return False
         return self._given.raise_to(publisher, sequence)
 
     def connecting(self, live: Watermarks) -> None:
-        """Prepare for the broker to resend the retained publications after a reconnect.
+        """Prepare for the broker to resend the retained messages after a reconnect.
 
         `live` holds the last sequence number received from each publisher.
         """
@@ -50,7 +50,7 @@ class Served:
     def came(self, live: Watermarks) -> None:
         """Record each publisher's last received sequence number, for deduplication.
 
-        Retained publications up to that number are then skipped. This applies only if all retained publications had
+        Retained messages up to that number are then skipped. This applies only if all retained messages had
         arrived on the previous connection.
         """
         if self._whole:
@@ -72,7 +72,7 @@ class ServedPast:
 class ServedInContext:
     """A duplicate filter for subscriptions whose filters contain variables.
 
-    It is used only for subscriptions that request retained publications.
+    It is used only for subscriptions that request retained messages.
     """
 
     def __init__(self) -> None:

@@ -5,7 +5,7 @@ streams periodically. When unread notifications use half the window, it sets idl
 
     durable session   The broker keeps the stream's notifications on disk, within the session's quota, and the client
                       returns those it has buffered. All are redelivered once the stream is read. A subscription with
-                      initial="valid" first receives all its retained publications.
+                      initial="valid" first receives all its retained messages.
     other sessions    The stream's notifications stop using the window. The client buffers up to KEPT_WINDOWS windows
                       of them, and then applies the subscription's policy (`Inbox.shed`).
 

@@ -86,7 +86,7 @@ class Guard:
         return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
 
     def admitted_retained(self, publications: Iterable[RetainedPublication]) -> list[RetainedPublication]:
-        """Return the retained publications that the client may receive.
+        """Return the retained messages that the client may receive.
 
         All are tested regardless of their timestamp, because the query that found them may predate the permission.
         """

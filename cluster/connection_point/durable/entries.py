@@ -48,7 +48,7 @@ class OwedNotification:
     blocks: bool
     """Whether this notification applies backpressure to its publisher while it exceeds the queue's limit."""
     given: bool = False
-    """Whether it is a retained publication that was queued for a new subscription."""
+    """Whether it is a retained message that was queued for a new subscription."""
     facts: Facts | None = None
     """The details of a rule's result; None for an ordinary notification."""
     told_under: bytes = b""

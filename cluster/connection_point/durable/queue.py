@@ -2,7 +2,7 @@
 
 It also tracks which positions are *settled*, meaning acknowledged or removed.
 
-Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's valid publications
+Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's retained messages
 (`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
 """
 

@@ -1,8 +1,8 @@
-"""Reserves queue positions, so that a new subscription gets its retained publications before live ones.
+"""Reserves queue positions, so that a new subscription gets its retained messages before live ones.
 
-Valid publications are queued like other notifications, and must precede the subscription's live matches. Live matches
+Retained messages are queued like other notifications, and must precede the subscription's live matches. Live matches
 can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation, or *place*, of
-RESERVED positions after the last one in use. Nothing behind the reservation is sent until all its valid publications
+RESERVED positions after the last one in use. Nothing behind the reservation is sent until all its retained messages
 are queued and on disk. The unused positions then count as settled.
 
 After a crash, the reservations and their progress are read from disk. The live matches that arrived meanwhile are still
@@ -27,9 +27,9 @@ from cluster.messages import RetainedPublication
 from cluster.wire import columns
 
 RESERVED = 1 << 32
-"""The number of queue positions reserved for a new subscription's retained publications: more than can exist."""
+"""The number of queue positions reserved for a new subscription's retained messages: more than can exist."""
 AHEAD = 512
-"""How many retained publications may be queued ahead of sending, even if the queue is over half full.
+"""How many retained messages may be queued ahead of sending, even if the queue is over half full.
 
 This applies only while the client is connected.
 """
@@ -37,7 +37,7 @@ This applies only while the client is connected.
 Placed = tuple[int, int, int, Key | None]
 """A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
 Given = tuple[int, str, int, list[int]]
-"""Identifies queued retained publications, so that they are not delivered again if they also arrive live.
+"""Identifies queued retained messages, so that they are not delivered again if they also arrive live.
 
 The fields are (subscription number, publisher, instance, sequences).
 """
@@ -45,7 +45,7 @@ The fields are (subscription number, publisher, instance, sequences).
 
 @dataclass(slots=True)
 class ReservedPlace:
-    """The queue positions reserved for one subscription's retained publications. `next` to `last` are unused."""
+    """The queue positions reserved for one subscription's retained messages. `next` to `last` are unused."""
 
     initial: Initial
     next: int
@@ -53,7 +53,7 @@ class ReservedPlace:
 
 
 class Reservations:
-    """The ranges of positions that one session's queue reserves for new subscriptions' retained publications."""
+    """The ranges of positions that one session's queue reserves for new subscriptions' retained messages."""
 
     __slots__ = ("_places", "_progress", "_queue", "_settlement", "closed", "initials", "serving")
 
@@ -62,9 +62,9 @@ class Reservations:
         self._progress = progress
         self._settlement = settlement
         self.serving: dict[int, Initial] = {}
-        """The subscriptions, by number, that are still receiving their retained publications."""
+        """The subscriptions, by number, that are still receiving their retained messages."""
         self.initials: dict[int, Initial] = {}
-        """The state of each subscription's delivery of retained publications, by subscription number.
+        """The state of each subscription's delivery of retained messages, by subscription number.
 
         It is kept after the delivery, for as long as one of those publications may arrive again as a live match.
         """
@@ -83,12 +83,12 @@ class Reservations:
 
     @property
     def free(self) -> int | None:
-        """The first unused queue position that is reserved for retained publications; None without a reservation."""
+        """The first unused queue position that is reserved for retained messages; None without a reservation."""
         return next(iter(self._places.values())).next if self._places else None
 
     @property
     def end(self) -> int:
-        """The last queue position that may be sent now. Later ones wait behind retained publications."""
+        """The last queue position that may be sent now. Later ones wait behind retained messages."""
         end = next(iter(self._places.values())).last if self._places else self._queue.next
         return min(end, *self.closed) if self.closed else end
 
@@ -101,7 +101,7 @@ class Reservations:
         self._settlement.changed()
 
     def has_space(self, number: int) -> bool:
-        """Return whether more retained publications may be queued for a subscription.
+        """Return whether more retained messages may be queued for a subscription.
 
         They may fill half of the quota. For a connected client they may exceed that, up to AHEAD unsent ones at a time,
         because the client receives no live notification until it has them all.
@@ -115,7 +115,7 @@ class Reservations:
         return self._queue.half_empty
 
     def fill(self, number: int, publications: Iterable[RetainedPublication]) -> None:
-        """Queue retained publications at the positions reserved for the subscription."""
+        """Queue retained messages at the positions reserved for the subscription."""
         last_queued = next(reversed(self._queue.entries), 0)
         place = self._places[number]
         own = columns.pack(columns.UINT32, [number])
@@ -157,7 +157,7 @@ class Reservations:
         return [(number, place.next, place.last, place.initial.upto) for number, place in self._places.items()]
 
     def given(self) -> list[Given]:
-        """Return the queued retained publications that may also arrive live, in the form that `resume` restores."""
+        """Return the queued retained messages that may also arrive live, in the form that `resume` restores."""
         return [(number, *origin) for number, initial in self.initials.items() for origin in initial.given()]
 
     def on_disk(self, closed: list[int]) -> None:

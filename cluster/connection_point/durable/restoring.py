@@ -80,7 +80,7 @@ def restore_session(
 
 
 def resume_retained(session: DurableSession, state: SavedState) -> None:
-    """Continue the deliveries of retained publications that a restart or migration interrupted."""
+    """Continue the deliveries of retained messages that a restart or migration interrupted."""
     session.reservations.resume(state.places, state.given, session.subscriptions)
     if numbers := session.subscriptions.keys() & state.context_retained:
         session.share_context_retained().update(numbers)

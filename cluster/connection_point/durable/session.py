@@ -64,7 +64,7 @@ class _Receipt(msgspec.Struct, frozen=True):
     out_of_order: list[int]
     """The queue positions in these writes that were filled out of order."""
     closed: list[int]
-    """The reservations for retained publications that these writes end, each given by its last queue position."""
+    """The reservations for retained messages that these writes end, each given by its last queue position."""
 
 
 def _rows(chunk: Chunk) -> Iterable[tuple[int, int, bytes, bytes, Facts | None]]:
@@ -129,7 +129,7 @@ class DurableSession(SessionQueue):
         self.context: dict[str, Scalar] = {}
         """The values of the `$names` in the session's subscriptions."""
         self.context_retained: set[int] = NO_SET
-        """The subscriptions that get retained publications again whenever the client changes its filter variables."""
+        """The subscriptions that get retained messages again whenever the client changes its filter variables."""
         self.detached_ms: int | None = None
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
         self.journal = journal
@@ -337,7 +337,7 @@ class DurableSession(SessionQueue):
         subscriptions are appended to the queue.
 
         Args:
-            numbers: The subscriptions to set aside. None of them may still be receiving retained publications.
+            numbers: The subscriptions to set aside. None of them may still be receiving retained messages.
             kept: Unsettled positions that the client has already passed to its application. They stay in the queue.
         """
         wanted = {number for number in numbers if number in self.subscriptions}

@@ -29,9 +29,9 @@ class SavedState(msgspec.Struct, array_like=True):
     unreported: Unreported
     """The dropped notifications that were not reported to the client yet."""
     places: list[Placed] = []
-    """The ranges of queue positions reserved for new subscriptions' retained publications, in order."""
+    """The ranges of queue positions reserved for new subscriptions' retained messages, in order."""
     given: list[Given] = []
-    """The queued retained publications that may also arrive as live matches."""
+    """The queued retained messages that may also arrive as live matches."""
     name: int = 0
     arriving: tuple[int, int] | None = None
     frozen_to: int | None = None

@@ -156,7 +156,7 @@ class RuleMoves:
             self._resumption.resume(subscription, states.get(subscription.number), rules.taken_before, restarted)
 
     def _give_retained(self, subscription: RuleSubscription[Session], *, wanted: bool) -> None:
-        """Feed the retained publications to a restarted rule, if its client requested them."""
+        """Feed the retained messages to a restarted rule, if its client requested them."""
         subscriptions, number = subscription.session.subscriptions, subscription.number
         held = subscriptions.held.get(number)
         if wanted and held is not None and held.normal_form is not None:

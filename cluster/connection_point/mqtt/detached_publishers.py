@@ -46,7 +46,7 @@ class DetachedPublishers:
         self._sessions = sessions
         self._intake = intake
         self._waiting: deque[tuple[Session, Publish, str, Callable[[], None] | None]] = deque()
-        """The unsent frames, each with the key of the retained publication that it deletes, or ""."""
+        """The unsent frames, each with the key of the retained message that it deletes, or ""."""
         self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
         self._pending: Counter[str] = Counter()
         """The number of unacknowledged publications, by client id."""

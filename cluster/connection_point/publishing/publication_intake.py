@@ -322,7 +322,7 @@ class PublicationIntake:
         return _pack_length(len(REFUSED)) * run.count, REFUSED * run.count
 
     def _marked(self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
-        """Return the lengths and payload of retained publications with the marks that an uplink needs."""
+        """Return the lengths and payload of retained messages with the marks that an uplink needs."""
         pieces, limits = columns.cut(payload, columns.unpack(columns.UINT32, lengths)), self._limits
         keys = [session.permission.replacing_key(key, is_mqtt=False) for key in frame.keys] or [""] * len(pieces)
         pieces = [
@@ -372,7 +372,7 @@ class PublicationIntake:
                 self._track(session, frame.first_sequence, len(payloads))
 
     def _track(self, session: Session, first: int, count: int) -> None:
-        """Make searches for retained publications wait until these sequences have been delivered."""
+        """Make searches for retained messages wait until these sequences have been delivered."""
         origin = publisher_of(session.client_id), session.instance
         self._retained.in_flight.add(session.publications.key, origin, first, first + count - 1, self._retained.now_ms)
 
@@ -393,7 +393,7 @@ class PublicationIntake:
         return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
-        """Withdraw the retained publication stored under `key`, if the user is allowed to. Reply to `connection`."""
+        """Withdraw the retained message stored under `key`, if the user is allowed to. Reply to `connection`."""
         permits = _permits(session, [key])
         used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
         if used != key and permits is not None:
@@ -406,7 +406,7 @@ class PublicationIntake:
     def acknowledge(self, message: Acknowledge) -> None:
         """Process an exit point's acknowledgements of publications.
 
-        For a retained publication, the acknowledgement is deferred until the publication is on disk.
+        For a retained message, the acknowledgement is deferred until the publication is on disk.
         """
         self._acknowledge(zip(message.acknowledgements, message.outcomes, strict=True), is_saved=False)
 
@@ -479,7 +479,7 @@ class PublicationIntake:
         self.outcomes.record(accepted, (matched, 0, 0))
 
     def _defer(self, session: Session, entry: _Entry) -> None:
-        """Apply an acknowledgement once the client's retained publications up to it are on disk."""
+        """Apply an acknowledgement once the client's retained messages up to it are on disk."""
         own, (_, upto, rejected) = session.publications, entry[0]
         self._retained.in_flight.delivered(own.key, upto)
         if own.is_mqtt and upto + 1 == own.next_sequence:
@@ -597,7 +597,7 @@ class PublicationIntake:
 
 
 def _permits(session: Session, keys: Iterable[str]) -> Permits | None:
-    """Return a predicate for the retained publications that a client may replace, or None if it may replace all.
+    """Return a predicate for the retained messages that a client may replace, or None if it may replace all.
 
     A client may replace its own publications, and any that its current role would allow it to publish. Only the NGSI
     server may replace that server's records, because it would not notice the change.

@@ -1,13 +1,13 @@
-"""Valid publications: retained publications with a time to live, which new subscriptions can request.
+"""Retained messages: publications with a time to live, which new subscriptions can request.
 
-store             stores one connection point's valid publications
+store             stores one connection point's retained messages
 capacity          applies the limits on their number and size
 index             finds the candidates for a filter by topic, topic level or attribute value
 search            produces one page of the matching publications
 in_flight         delays a page that could overtake an older live publication with the same key
 initial           merges and deduplicates all connection points' results for one new subscription
 initial_delivery  writes the merged results to the client or its durable queue
-replacing         keeps one valid publication per replacing key across the cluster
+replacing         keeps one retained message per replacing key across the cluster
 peers             numbers and sends the requests to other connection points
 searches          requests and produces the pages for new subscriptions
 handover          moves the publications of a departing connection point to a peer

@@ -1,4 +1,4 @@
-"""Applies the limits on the number and size of one connection point's retained publications.
+"""Applies the limits on the number and size of one connection point's retained messages.
 
 Refusing a new value for a retained key would leave the outdated value in place. A publication with a key may therefore
 exceed the limits, up to RESERVE times, until the connection points have found out whether the key is in use. The
@@ -18,7 +18,7 @@ RESERVE = 2
 
 
 class Usage:
-    """The number and size of a set of retained publications."""
+    """The number and size of a set of retained messages."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -59,7 +59,7 @@ class Usage:
             used -= max(by_user.get(self._largest, 0) - limit, 0)
         if may_take(user, size, limit=limit, used=used, held=by_user.get(user, 0)):
             return None
-        taken = f"the valid publications at this connection point take {self.bytes} bytes"
+        taken = f"the retained messages at this connection point take {self.bytes} bytes"
         return f"{taken}, the limit is {settings.bytes} (valid.bytes)"
 
     def fills(self, settings: ValidSettings) -> dict[str, float]:

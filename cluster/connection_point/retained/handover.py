@@ -1,4 +1,4 @@
-"""Hands a departing connection point's retained publications to a peer, one acknowledged batch at a time."""
+"""Hands a departing connection point's retained messages to a peer, one acknowledged batch at a time."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from cluster.messages import (
 )
 
 RETRY_MS = 1_000
-"""The pause before a departing connection point offers its retained publications again, after all peers refused."""
+"""The pause before a departing connection point offers its retained messages again, after all peers refused."""
 
 
 @dataclass(slots=True)
 class _Progress:
-    """The progress of transferring a departing connection point's retained publications to another."""
+    """The progress of transferring a departing connection point's retained messages to another."""
 
     receiver: int
     refused: set[int] = field(default_factory=set)
     """The connection points, by slot, that have refused the handover because they are departing too."""
     after: Key | None = None
-    """The id of the last retained publication that the receiver has acknowledged."""
+    """The id of the last retained message that the receiver has acknowledged."""
     query: int = 0
     chunk: list[tuple[Key, RetainedEntry]] = field(default_factory=list)
     retry_ms: int | None = None
@@ -64,7 +64,7 @@ class RetainedHandover:
         self._left = False  # whether the handover is complete
 
     def leave(self) -> bool:
-        """Start or continue handing all retained publications to a peer; return whether the handover is complete.
+        """Start or continue handing all retained messages to a peer; return whether the handover is complete.
 
         No publications may be added after the first call.
         """

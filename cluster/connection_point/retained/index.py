@@ -1,4 +1,4 @@
-"""An inverted index of retained publications, which narrows a search to the candidates that a filter may match.
+"""An inverted index of retained messages, which narrows a search to the candidates that a filter may match.
 
 The index maps terms to sets of publication ids (postings):
 
@@ -95,7 +95,7 @@ class AttributeIndex:
 
 
 class RetainedIndex:
-    """The inverted index of one connection point's retained publications."""
+    """The inverted index of one connection point's retained messages."""
 
     def __init__(self) -> None:
         self._count = 0

@@ -1,4 +1,4 @@
-"""Selects the retained publications for a new subscription. Each is delivered once, before any live notification.
+"""Selects the retained messages for a new subscription. Each is delivered once, before any live notification.
 
 Once the matchers have the subscription, its connection point queries all connection points, including itself. Earlier
 publications are in the results and later ones are matched live, so there is no gap. Results arrive in pages sorted by
@@ -48,7 +48,7 @@ It exceeds the default `timing.machine_lost_ms`, so that a recovery starts befor
 
 @dataclass(slots=True)
 class PartialAnswer:
-    """The progress of a paginated search for retained publications at one connection point."""
+    """The progress of a paginated search for retained messages at one connection point."""
 
     after: Key | None
     """The key after which the next page starts."""
@@ -61,18 +61,18 @@ class PartialAnswer:
 
 
 class Initial:
-    """The merge and deduplication state for delivering retained publications to one new subscription."""
+    """The merge and deduplication state for delivering retained messages to one new subscription."""
 
     def __init__(self, number: int, normal_form: bytes) -> None:
         self.number = number
         self.normal_form = normal_form
         self.upto: Key | None = None
-        """All retained publications up to this (publisher, instance, sequence) have been processed."""
+        """All retained messages up to this (publisher, instance, sequence) have been processed."""
         self.asking = False
         self.live_has_gaps = False
         """Whether the subscription may have missed live publications.
 
-        If so, no retained publication is skipped on the assumption that it also arrives live.
+        If so, no retained message is skipped on the assumption that it also arrives live.
         """
         self.parts: dict[int, PartialAnswer] = {}
         self._ended = False
@@ -82,7 +82,7 @@ class Initial:
         self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
 
     def ask(self, slots: Iterable[int], floors: Mapping[int, int] = MappingProxyType({})) -> None:
-        """Start or restart the search for retained publications at these connection points, continuing after `upto`.
+        """Start or restart the search for retained messages at these connection points, continuing after `upto`.
 
         Args:
             floors: By slot, the version below which all replacements are complete.
@@ -115,11 +115,11 @@ class Initial:
         return not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]
 
     def queries(self) -> list[int]:
-        """Return the ids of the pending requests for pages of retained publications."""
+        """Return the ids of the pending requests for pages of retained messages."""
         return [part.query for part in self.parts.values() if part.query is not None]
 
     def found(self, slot: int, publications: list[RetainedPublication], upto: Key | None, *, ended: bool) -> None:
-        """Buffer a page of retained publications from a connection point."""
+        """Buffer a page of retained messages from a connection point."""
         part = self.parts[slot]
         part.query = None
         part.buffer.extend(publications)
@@ -128,7 +128,7 @@ class Initial:
 
     @property
     def over(self) -> bool:
-        """Whether all matching retained publications have been received and consumed."""
+        """Whether all matching retained messages have been received and consumed."""
         for part in self.parts.values():
             if part.buffer or not part.ended:
                 return False
@@ -150,7 +150,7 @@ class Initial:
         takes_original: Callable[[bytes], bool] | None = None,
         string_bytes: int = ClientLimits().string_bytes,
     ) -> tuple[list[RetainedPublication], list[RetainedPublication]]:
-        """Return the next retained publications to deliver, and those skipped because they also arrive live.
+        """Return the next retained messages to deliver, and those skipped because they also arrive live.
 
         Args:
             wanted: A final filter. A publication that it rejects may still be delivered live.
@@ -223,14 +223,14 @@ class Initial:
         return self._live_from
 
     def given(self) -> list[tuple[str, int, list[int]]]:
-        """Return the retained publications that were delivered and may arrive again as live notifications.
+        """Return the retained messages that were delivered and may arrive again as live notifications.
 
         Each entry is (publisher, instance, sequences).
         """
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
 
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
-        """After a restart, restore the list of delivered retained publications that may still arrive live."""
+        """After a restart, restore the list of delivered retained messages that may still arrive live."""
         for publisher, instance, sequences in given:
             self._given[publisher, instance] = set(sequences)
 
@@ -239,14 +239,14 @@ class Initial:
         self._live_from.setdefault(origin, sequence)
 
     def end(self) -> None:
-        """Record that the delivery of retained publications finished before a restart."""
+        """Record that the delivery of retained messages finished before a restart."""
         self.asking = self._ended = True
         self.parts = {}
 
     # Live notifications --------------------------------------------------------------------------------------------
 
     def admits(self, origin: Origin, sequence: int) -> bool:
-        """Return False for a live notification that was already delivered as a retained publication.
+        """Return False for a live notification that was already delivered as a retained message.
 
         Call this in each publisher's sequence order.
         """
@@ -258,7 +258,7 @@ class Initial:
         return True
 
     def prune(self, came: Any) -> bool:
-        """Stop tracking the retained publications that can no longer arrive live; return whether any remain.
+        """Stop tracking the retained messages that can no longer arrive live; return whether any remain.
 
         Call this only after initial delivery has finished.
 
@@ -281,7 +281,7 @@ def _key(publication: RetainedPublication) -> Key:
 
 
 def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
-    """Return the live notifications without the matches already delivered as retained publications."""
+    """Return the live notifications without the matches already delivered as retained messages."""
     runs = columns.unpack(columns.UINT32, chunk.run)
     sequences = columns.unpack(columns.UINT64, chunk.sequence)
     matches = columns.unpack(columns.UINT32, chunk.matches)
@@ -299,7 +299,7 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
 
 
 def frame_of(number: int, publications: list[RetainedPublication], *, last: bool) -> NotifyValid:
-    """Build the frame that delivers retained publications to the subscription with this number."""
+    """Build the frame that delivers retained messages to the subscription with this number."""
     runs: dict[tuple[str, int, int], int] = {}
     run = sequence = lengths = b""  # a frame has a few hundred publications at most, and usually one
     payloads = []

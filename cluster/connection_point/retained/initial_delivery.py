@@ -29,14 +29,14 @@ from cluster.messages import Log, RetainedPublication
 from cluster.wire.sequences import Watermarks
 
 SERVED_AT_ONCE = 32
-"""Maximum subscriptions per session that fetch retained publications at once. Each may buffer a page per peer."""
+"""Maximum subscriptions per session that fetch retained messages at once. Each may buffer a page per peer."""
 
 FORGETTING_MS = 20_000
-"""The period in which every session's record of delivered retained publications is pruned once."""
+"""The period in which every session's record of delivered retained messages is pruned once."""
 
 
 class InitialDelivery:
-    """Delivers retained publications to the new subscriptions that are waiting for them."""
+    """Delivers retained messages to the new subscriptions that are waiting for them."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class InitialDelivery:
         self._rule_runner = rule_runner
 
     def look_about(self) -> None:
-        """Set the connection points to search for retained publications: those in the current or next cluster view."""
+        """Set the connection points to search for retained messages: those in the current or next cluster view."""
         slots: set[int] = set()
         for view in (self._membership.view, self._membership.next):
             if view is not None:
@@ -70,7 +70,7 @@ class InitialDelivery:
         self._retained.view(slots)
 
     def find(self) -> None:
-        """Advance the searches for retained publications, wake sessions with results, and answer unpublish requests."""
+        """Advance the searches for retained messages, wake sessions with results, and answer unpublish requests."""
         self._retained.searches.step()
         if self._retained.warning:
             self._out.append(Log(self._retained.warning))
@@ -89,7 +89,7 @@ class InitialDelivery:
                     self._out.write(connection.session, answer)
 
     def give(self, number: int, session: Session) -> None:
-        """Write retained publications to the client while it has credit, and request further pages."""
+        """Write retained messages to the client while it has credit, and request further pages."""
         for initial in _being_served(session):
             if not session.outbox.flight.credit:
                 return
@@ -104,7 +104,7 @@ class InitialDelivery:
                 self._retained.searches.ask_more(number, initial)
 
     def _give_some(self, session: Session, initial: Initial, credit: int) -> bool:
-        """Write one frame of buffered retained publications; return whether the subscription now has all of them."""
+        """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
         given, passed = self._take(session, initial, min(credit, PIECE))
         self._note_settled((*given, *passed))
         if session.guard is not None:
@@ -122,7 +122,7 @@ class InitialDelivery:
         return over
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
-        """Add retained publications to a durable session's queue while it has capacity, and request further pages."""
+        """Add retained messages to a durable session's queue while it has capacity, and request further pages."""
         for initial in _being_served(session):
             is_served = self._queue_some(session, durable, initial)
             while (
@@ -140,7 +140,7 @@ class InitialDelivery:
                     _end(session, initial.number)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
-        """Queue the buffered retained publications; return whether the subscription now has all of them."""
+        """Queue the buffered retained messages; return whether the subscription now has all of them."""
         while not initial.over and durable.reservations.has_space(initial.number):
             given, passed = self._take(session, initial, PIECE)
             if not given and not passed:
@@ -192,7 +192,7 @@ class InitialDelivery:
         return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:
-        """Prune the next few sessions' records of delivered retained publications.
+        """Prune the next few sessions' records of delivered retained messages.
 
         A record is needed only while the publication may still arrive as a live duplicate.
         """
@@ -202,13 +202,13 @@ class InitialDelivery:
                     _end(session, number)
 
     def forget(self, session: Session, number: int) -> None:
-        """Cancel the searches for retained publications of a session whose connection has closed."""
+        """Cancel the searches for retained messages of a session whose connection has closed."""
         for initial in session.subscriptions.serving.values():
             self._retained.searches.forget(number, initial)
 
 
 def _end(session: Session, number: int) -> None:
-    """Delete the record of a subscription's retained publications."""
+    """Delete the record of a subscription's retained messages."""
     initials = session.subscriptions.initials
     del initials[number]
     if not initials:
@@ -216,7 +216,7 @@ def _end(session: Session, number: int) -> None:
 
 
 def _being_served(session: Session) -> Iterator[Initial]:
-    """Yield the subscriptions whose turn it is to fetch retained publications.
+    """Yield the subscriptions whose turn it is to fetch retained messages.
 
     These are the session's first SERVED_AT_ONCE searching subscriptions. When one finishes, the next takes its place.
     """

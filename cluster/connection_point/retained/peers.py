@@ -1,4 +1,4 @@
-"""The connection points that exchange requests about retained publications."""
+"""The connection points that exchange requests about retained messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SendTo = Callable[[int, AboutRetained], None]
 
 
 class RetainedPeers:
-    """Numbers the requests about retained publications, and sends them unless a recovery is in progress."""
+    """Numbers the requests about retained messages, and sends them unless a recovery is in progress."""
 
     def __init__(self, slot: int, incarnation: int, send: SendTo) -> None:
         self.slot = slot

@@ -1,4 +1,4 @@
-"""Keeps one retained publication per key, such as an MQTT topic, across all publishers and connection points.
+"""Keeps one retained message per key, such as an MQTT topic, across all publishers and connection points.
 
 Each key is a multi-writer register, after Attiya, Bar-Noy and Dolev (Journal of the ACM 42(1), 1995) and Lynch and
 Shvartsman (FTCS 1997). A publication stays at the connection point that accepted it, and the others delete older
@@ -49,28 +49,28 @@ from cluster.connection_point.retained.store import Key, RetainedStore
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
-"""The number of low bits in a retained publication's version that identify the connection point.
+"""The number of low bits in a retained message's version that identify the connection point.
 
 The higher bits are a counter.
 """
 CLAIMED_AT_ONCE = 256
 POLL_MS = 1_000
 ASKED_AGAIN = 3
-"""The maximum number of retries when a retained publication changes while it is being replaced."""
+"""The maximum number of retries when a retained message changes while it is being replaced."""
 NOBODY: Key = ("", 0, 0)
-"""The placeholder publication id used when a key's retained publication is withdrawn rather than replaced."""
+"""The placeholder publication id used when a key's retained message is withdrawn rather than replaced."""
 
 Permits = Callable[[KeyHolder], bool]
-"""Returns whether a publisher may replace or withdraw this retained publication."""
+"""Returns whether a publisher may replace or withdraw this retained message."""
 Deny = Callable[[int, str], None]
 """Called with the sequence and the reason when a publication may not replace the retained one under its key."""
 Fits = Callable[[Key, list[KeyHolder]], bool]
-"""Returns whether a new publication is within the limits, given the retained publications that it would replace."""
+"""Returns whether a new publication is within the limits, given the retained messages that it would replace."""
 
 
 @dataclass(slots=True)
 class KeyClaim:
-    """An attempt to replace the retained publications under a set of keys, at all connection points."""
+    """An attempt to replace the retained messages under a set of keys, at all connection points."""
 
     number: int
     keys: dict[str, Key]
@@ -85,13 +85,13 @@ class KeyClaim:
     asked_ms: int = 0
     waiting: set[int] = field(default_factory=set)
     found: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
-    """By key: (slot, publication) of the retained publications that other connection points have reported."""
+    """By key: (slot, publication) of the retained messages that other connection points have reported."""
     decided: dict[str, int] = field(default_factory=dict)
     """The version assigned to each key's new publication; empty until all connection points have replied."""
     writing: int = 0
     """The number of disk writes that must finish before the peers are asked to delete older versions."""
     is_late: bool = False
-    """Whether another connection point replaced one of the retained publications during this attempt.
+    """Whether another connection point replaced one of the retained messages during this attempt.
 
     Permissions must then be checked again.
     """
@@ -108,7 +108,7 @@ class KeyClaim:
 
 
 class Replacing:
-    """Runs one connection point's attempts to replace retained publications (claims), and answers those of its peers.
+    """Runs one connection point's attempts to replace retained messages (claims), and answers those of its peers.
 
     Args:
         number: Returns ascending request ids that no earlier incarnation has used.
@@ -142,11 +142,11 @@ class Replacing:
         self._waiting: dict[int, list[Callable[[], None]]] = {}  # callbacks, by the number of the claim they wait for
         self.now_ms = 0
         self.last = 0
-        """The number of the most recent attempt to replace retained publications (claim)."""
+        """The number of the most recent attempt to replace retained messages (claim)."""
         self.has_handed_over = False
-        """Whether this process has ever sent its retained publications to a peer."""
+        """Whether this process has ever sent its retained messages to a peer."""
         self.withdrawals = 0
-        """The number of incomplete attempts to withdraw a key's retained publication."""
+        """The number of incomplete attempts to withdraw a key's retained message."""
         self.is_watched = False
         """Whether an uplink has asked for removal notices, here or at a peer that has answered FindKeys.
 
@@ -161,7 +161,7 @@ class Replacing:
 
     @property
     def floor(self) -> int:
-        """A lower bound on the versions of this connection point's unfinished replacements of retained publications."""
+        """A lower bound on the versions of this connection point's unfinished replacements of retained messages."""
         if not self._claims:
             return (self._count + 1) << SLOT_BITS
         pending = [version for claim in self._claims.values() for version in claim.decided.values()]
@@ -177,7 +177,7 @@ class Replacing:
         done: Callable[[], None] | None = None,
         fits: Fits | None = None,
     ) -> int:
-        """Start replacing the retained publications under these keys; return the attempt's number for `when`.
+        """Start replacing the retained messages under these keys; return the attempt's number for `when`.
 
         Args:
             done: Called when the claim is complete, even after a recovery.
@@ -227,7 +227,7 @@ class Replacing:
                 self._replace(claim)
 
     def tick(self, now_ms: int) -> None:
-        """Retry the paused attempts to replace retained publications."""
+        """Retry the paused attempts to replace retained messages."""
         self.now_ms = now_ms
         if not self._claims:
             return
@@ -451,7 +451,7 @@ class Replacing:
         return claim
 
     def _give_way(self, key: str, version: int, place: Key) -> KeyHolder | None:
-        """Resolve a conflict between the local retained publication for a key and a peer's.
+        """Resolve a conflict between the local retained message for a key and a peer's.
 
         Delete the local publication if the peer's supersedes it. Return the local one if it is newer.
         """

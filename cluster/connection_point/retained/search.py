@@ -1,4 +1,4 @@
-"""Finds one page of the retained publications that match a filter, in the order of their ids."""
+"""Finds one page of the retained messages that match a filter, in the order of their ids."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ IDS_PER_LOOK = 16
 
 
 class RetainedSearch:
-    """An incremental search that produces one page of the retained publications that match a filter.
+    """An incremental search that produces one page of the retained messages that match a filter.
 
     The search may miss publications that are added after its first step. The subscription receives those live.
     """

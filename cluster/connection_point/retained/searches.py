@@ -1,4 +1,4 @@
-"""Searches all connection points for the retained publications that match new subscriptions, one page at a time.
+"""Searches all connection points for the retained messages that match new subscriptions, one page at a time.
 
 Searches share a scan budget in each round, so that a large one does not delay live traffic.
 """
@@ -28,9 +28,9 @@ from cluster.messages import (
 from cluster.messages.retained import RetainedSearches
 
 LOOKS = 200
-"""How many retained publications one search step may scan with a small filter, at about 5 us each."""
+"""How many retained messages one search step may scan with a small filter, at about 5 us each."""
 DIRECT_LOOKS = 8
-"""A local search that scans at most this many retained publications is answered at once instead of being queued."""
+"""A local search that scans at most this many retained messages is answered at once instead of being queued."""
 LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 INDEXED_PER_LOOK = 4
@@ -39,7 +39,7 @@ PIECE = 256
 PIECE_BYTES = 32 << 10
 """The payload size at which a page of results is full."""
 PIECE_LOOKS = 20_000
-"""The number of retained publications scanned after which a page of results is sent even if it is not full."""
+"""The number of retained messages scanned after which a page of results is sent even if it is not full."""
 Asker = tuple[int, int]
 """(session number, subscription number)."""
 
@@ -64,7 +64,7 @@ class Searches:
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
         self._floors: dict[int, int] = {}  # by slot, the highest `FoundRetained.floor` received
         self.found: set[Asker] = set()
-        """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
+        """The subscriptions whose search for retained messages has results or needs a page. Readers clear it."""
 
     def __len__(self) -> int:
         return len(self._queries) + len(self._pieces) + len(self._held_up)
@@ -94,7 +94,7 @@ class Searches:
                     self.received(sender, message)
 
     def ask(self, session: int, initial: Initial) -> None:
-        """Start the search for a new subscription's retained publications. The matchers must have the subscription."""
+        """Start the search for a new subscription's retained messages. The matchers must have the subscription."""
         initial.ask(self._peers.slots, self._floors)
         self._asking[session, initial.number] = initial
         self.found.add((session, initial.number))
@@ -152,7 +152,7 @@ class Searches:
         return bool(self._pieces or self._unsent or self._store.index.building)
 
     def step(self) -> None:
-        """Advance the searches for retained publications round-robin within a scan budget, and send finished pages."""
+        """Advance the searches for retained messages round-robin within a scan budget, and send finished pages."""
         if self._decisions != self._store.decisions:
             self._decisions = self._store.decisions
             self._pieces |= self._held_up

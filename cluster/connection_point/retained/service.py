@@ -60,7 +60,7 @@ WARNING_MS = 60_000
 """The minimum interval between log lines about publications that a limit kept from being retained."""
 WITHDRAWALS_IN_FLIGHT = 1024
 AUTHORISED_AT_ONCE = 16
-"""The maximum number of retained publications to replace per request when each needs a permission check."""
+"""The maximum number of retained messages to replace per request when each needs a permission check."""
 
 
 @dataclass(slots=True)
@@ -81,7 +81,7 @@ class Withdrawal:
 
 
 class RetainedService:
-    """Owns a connection point's retained publications, and exchanges requests about them with its peers."""
+    """Owns a connection point's retained messages, and exchanges requests about them with its peers."""
 
     def __init__(self, slot: int, incarnation: int, config: Config, send: SendTo, journal: Journal) -> None:
         self._peers = RetainedPeers(slot, incarnation, send)
@@ -132,7 +132,7 @@ class RetainedService:
         self._journal.when(self._written, action)
 
     def when(self, batch: int, claim: int, action: Callable[[], None]) -> None:
-        """Run a callback once earlier disk writes and replacements of retained publications have finished.
+        """Run a callback once earlier disk writes and replacements of retained messages have finished.
 
         It waits for the journal batch `batch`, and for the claims numbered up to `claim`. The action is discarded if a
         recovery begins before the claims are complete.
@@ -140,7 +140,7 @@ class RetainedService:
         self.replacing.when(claim, partial(self._journal.when, batch, action))
 
     def restore(self, recovered: Recovered, now_us: int) -> None:
-        """Restore the retained publications from disk, and finish their replacements. `now_us` is wall-clock time."""
+        """Restore the retained messages from disk, and finish their replacements. `now_us` is wall-clock time."""
         self.store.restore(recovered, now_us, self.now_ms)
         self.replacing.restore()
         self.counters["valid_restored"] += len(self.store)
@@ -170,7 +170,7 @@ class RetainedService:
             keys: Each publication's replacing key, or "". Replacement is done when claim `replacing.last` is complete.
             permits: Checks whether the publisher may replace a publication; None allows all.
             deny: Called for each publication that fails that check, or is found to exceed a limit after this call.
-            user_most: The maximum number of valid publications for the publisher's user.
+            user_most: The maximum number of retained messages for the publisher's user.
             login: The publisher's user, or "" in a cluster without users.
             is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
             older: The result of `RecentValues.add`.
@@ -239,7 +239,7 @@ class RetainedService:
             )
 
     def settle(self, publisher: str, instance: int, first: int, last: int, rejected: Iterable[int]) -> int:
-        """Mark the retained publications `first` to `last` as fully delivered, and remove the rejected ones.
+        """Mark the retained messages `first` to `last` as fully delivered, and remove the rejected ones.
 
         Return the journal batch that must be on disk before they are acknowledged, or 0 for none.
         """
@@ -257,7 +257,7 @@ class RetainedService:
             self._restart_queries()
 
     def silence(self) -> None:
-        """Drop the searches for retained publications when a recovery starts, and send nothing until `go_on`."""
+        """Drop the searches for retained messages when a recovery starts, and send nothing until `go_on`."""
         self._peers.is_silent = True
         self.searches.drop()
         self.replacing.void()
@@ -293,7 +293,7 @@ class RetainedService:
     def unpublish_key(
         self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False, by: str = ""
     ) -> None:
-        """Delete the retained publication under a key, such as an MQTT topic, if `permits` allows it.
+        """Delete the retained message under a key, such as an MQTT topic, if `permits` allows it.
 
         The reply for the client, whose id is `by`, is then added to `withdrawn`.
         """
@@ -406,7 +406,7 @@ class RetainedService:
     # Periodic work ------------------------------------------------------------------------------------------------
 
     def tick(self, now_ms: int) -> None:
-        """Remove expired retained publications, and retry paused replacements and refused handovers."""
+        """Remove expired retained messages, and retry paused replacements and refused handovers."""
         if not self.now_ms:
             self.store.begin(now_ms)
         self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms

@@ -61,7 +61,7 @@ attributes_of = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | Non
 
 @dataclass(slots=True)
 class RetainedEntry:
-    """A retained publication in the store."""
+    """A retained message in the store."""
 
     time_us: int
     until_us: int | None
@@ -96,7 +96,7 @@ _RESULT_KINDS = {PUBLISHER_PREFIX: "conditions", PUBLISHER_PREFIX + SHARED_PREFI
 
 
 class RetainedStore:
-    """A sorted store of retained publications, persisted through `write`. Adding and removing take O(log n)."""
+    """A sorted store of retained messages, persisted through `write`. Adding and removing take O(log n)."""
 
     def __init__(self, settings: ValidSettings, write: Callable[[OfRetained], None]) -> None:
         self._settings = settings
@@ -161,7 +161,7 @@ class RetainedStore:
         A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
 
         Args:
-            user_most: The maximum number of valid publications for the publisher's user.
+            user_most: The maximum number of retained messages for the publisher's user.
             login: The publisher's user, or "" if it has none and thus no share of its own.
         """
         if key in self._entries or key in self._withdrawn:
@@ -211,7 +211,7 @@ class RetainedStore:
         return reason
 
     def adopt(self, key: Key, entry: RetainedEntry) -> None:
-        """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
+        """Store a departing peer's retained message. Limits do not apply, because it was already acknowledged."""
         held = self._entries.get(key)
         if held is not None:
             held.settled = held.settled or entry.settled
@@ -339,7 +339,7 @@ class RetainedStore:
         self._save(key, entry)
 
     def forget(self, name: str, version: int, by: Key) -> None:
-        """Remove a key's retained publications that a newer publication supersedes.
+        """Remove a key's retained messages that a newer publication supersedes.
 
         `name` is the key. `by` and `version` are the id and the version of the newer publication.
         """
@@ -368,7 +368,7 @@ class RetainedStore:
         return 0 if entry is None else entry.version
 
     def holder(self, name: str) -> KeyHolder | None:
-        """Return the current retained publication under the key `name`, ignoring any that await a version."""
+        """Return the current retained message under the key `name`, ignoring any that await a version."""
         key = self._holders.get(name)
         if key is None:
             return None
@@ -376,7 +376,7 @@ class RetainedStore:
         return KeyHolder(entry.version, *key, entry.payload)
 
     def holders(self) -> list[tuple[str, Key, int]]:
-        """Return (key, publication id, version) for the current retained publication under every key."""
+        """Return (key, publication id, version) for the current retained message under every key."""
         return [(name, key, self._entries[key].version) for name, key in self._holders.items()]
 
     def handed_over(self, key: Key) -> None:

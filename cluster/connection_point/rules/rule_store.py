@@ -5,7 +5,7 @@ Delivery is acknowledged to the exit point only after that batch is on disk. So 
 included in the state and dropped as a duplicate, or not included and retransmitted.
 
 Besides the rule's own records (`cluster/rules/records.py`), a subscription has a status record, and one record per
-reading in its backlog and per retained publication that the rule has yet to process.
+reading in its backlog and per retained message that the rule has yet to process.
 """
 
 from __future__ import annotations

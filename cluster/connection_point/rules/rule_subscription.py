@@ -140,12 +140,12 @@ class RuleSubscription(Generic[SessionT]):
     """The running rule; None once the subscription is closed or the rule has failed."""
     backlog: Backlog
     retained: Backlog
-    """The retained publications found so far. The rule processes them when all have been found."""
+    """The retained messages found so far. The rule processes them when all have been found."""
     taken: Taken
     failure: dict[str, Any] | None = None
     """The payload of the `ended` result, if the rule has failed."""
     awaits_retained: bool = False
-    """Whether retained publications are still being replayed. Live readings wait in the backlog meanwhile."""
+    """Whether retained messages are still being replayed. Live readings wait in the backlog meanwhile."""
     awaits_state: bool = False
     """Whether the rule state has yet to arrive from a migration's source. Readings wait in the backlog meanwhile."""
     due_us: int | None = None

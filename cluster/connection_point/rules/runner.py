@@ -145,7 +145,7 @@ class RuleRunner:
         self.budgets = RuleBudgets(settings)
         self._limits = self.budgets.limits
         self.retained_fills: Callable[[], Iterable[tuple[str, float, str]]] = tuple
-        """Returns the use of the limits on retained publications, whose store is created after this object."""
+        """Returns the use of the limits on retained messages, whose store is created after this object."""
         self._private = {PUBLISHER_PREFIX + name: Never(text, payloads) for name, text in settings.private.items()}
         """The readings that the conditions whose results leave the site must skip, by client id."""
         self.clock_us = 0
@@ -171,7 +171,7 @@ class RuleRunner:
         Args:
             filter: The subscription's text before `then`.
             again: The subscription was open on an earlier connection. It restarts, unless its state is migrating here.
-            wants_retained: Retained publications are processed first, through `take_retained`.
+            wants_retained: Retained messages are processed first, through `take_retained`.
         """
         former = session.rule_subscriptions.get(number)
         if former is not None and former.running_rule is not None and former.query == query:
@@ -409,7 +409,7 @@ class RuleRunner:
     def take_retained(
         self, session: Session, number: int, publications: list[RetainedPublication], *, last: bool
     ) -> None:
-        """Collect the retained publications for a new subscription's rule, which arrive sorted by publisher.
+        """Collect the retained messages for a new subscription's rule, which arrive sorted by publisher.
 
         After the last batch, or when they exceed the client's memory limit, the rule processes them in time order.
         The buffered live readings follow.
@@ -436,7 +436,7 @@ class RuleRunner:
             results += self.feed(subscription, one, _attributes.decode(one.payload), is_retained=True)
         if results:
             for each in results:
-                each.late = False  # retained publications predate the rule's clock, so they are not late
+                each.late = False  # retained messages predate the rule's clock, so they are not late
             self.push(subscription.session, subscription.number, results, initial=True)
 
     def take_all(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
@@ -453,7 +453,7 @@ class RuleRunner:
     def _apply(
         self, subscription: RuleSubscription[Session], arrival: RuleInput, attributes: dict[str, Any]
     ) -> list[RuleResult]:
-        """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained publications."""
+        """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained messages."""
         rules = subscription.session.rules
         if subscription.running_rule is None or rules.are_stopped:
             return []
@@ -463,7 +463,7 @@ class RuleRunner:
             rules.retained
             and (subscription.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained
         ):
-            return []  # a retransmission of a reading that the rule has already received as a retained publication
+            return []  # a retransmission of a reading that the rule has already received as a retained message
         self.store.changed(subscription)
         if not (subscription.awaits_retained or subscription.awaits_state):
             return self.feed(subscription, arrival, attributes)
@@ -472,7 +472,7 @@ class RuleRunner:
         if subscription.awaits_state:
             backlog.trim()  # the oldest readings are the most likely to be in the migrated state already
         elif len(backlog.readings) >= self._limits.parts or not backlog.has_capacity:
-            # Retained publications are arriving too slowly because the client is not reading. Give up ordering instead
+            # Retained messages are arriving too slowly because the client is not reading. Give up ordering instead
             # of dropping readings.
             subscription.awaits_retained = False
             self._take_retained(subscription)

@@ -14,7 +14,7 @@ from cluster.wire.sequences import Watermarks
 Sequences = dict[tuple[str, int], int]
 """Maps (publisher, instance) to a sequence number."""
 Retained = tuple[int, str, int, int]
-"""(subscription number, publisher, instance, sequence) of a retained publication."""
+"""(subscription number, publisher, instance, sequence) of a retained message."""
 
 REMEMBERED_MS = 120_000
 """Minimum time that a publisher is tracked after its last match. It exceeds a client's migration timeout."""
@@ -43,7 +43,7 @@ class SessionRules:
     taken_before: Sequences = field(default_factory=lambda: NO_DICT)
     """Each publisher's highest sequence number that the rules processed before the migration."""
     retained: dict[Retained, int] = field(default_factory=lambda: NO_DICT)
-    """Maps each retained publication that a rule has recently received to the time of receipt, in milliseconds.
+    """Maps each retained message that a rule has recently received to the time of receipt, in milliseconds.
 
     The rule skips these publications if their publisher retransmits them. One watermark per publisher would also skip
     earlier publications that the rule has not received yet.

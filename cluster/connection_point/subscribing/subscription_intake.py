@@ -238,7 +238,7 @@ class SubscriptionIntake:
                 session, frame.number, rule, filter=filter, again=frame.again, wants_retained=wants_retained
             )
             if rule is not None and session.rule_subscriptions[frame.number].awaits_state:
-                wants_retained = False  # the migrating rule state already includes the retained publications
+                wants_retained = False  # the migrating rule state already includes the retained messages
         assert session.connection is not None, "a request needs a connection"
         now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
@@ -252,7 +252,7 @@ class SubscriptionIntake:
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
         if with_names is not None:
-            # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained publications.
+            # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained messages.
             self._contexts.open(session, frame.number, with_names, wants_retained=asks_for_retained, again=frame.again)
 
     def _is_mqtt(self, session: Session) -> bool:
@@ -338,7 +338,7 @@ class SubscriptionIntake:
                 self._replays.discard(session, closed)
                 self._rule_runner.close(session, closed)
                 self._contexts.close(session, closed)
-                # Only now: until the matchers confirm, retained publications could still arrive as live duplicates.
+                # Only now: until the matchers confirm, retained messages could still arrive as live duplicates.
                 subscriptions.initials.pop(closed, None)
                 subscriptions.closed_any = subscriptions.closed_now = True
                 self._table.touched[change.session] = session

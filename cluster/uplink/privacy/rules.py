@@ -36,7 +36,7 @@ from cluster.wire.results import DERIVED_ATTRIBUTE, HIDDEN, PUBLISHER_PREFIX, SC
 PUBLISHER_NAMES: Final = ("edge.publisher", "origin.publisher")
 RESULT_TIMES: Final = ("at", "since")
 INTERNAL_KEYS: Final = ("ngsi#writer", "ngsi#subscription#")
-"""The retained publications in which the NGSI server keeps its token, and subscriptions with their credentials."""
+"""The retained messages in which the NGSI server keeps its token, and subscriptions with their credentials."""
 KEY_BYTES: Final = 16
 
 _NO_MASK: Final = Mask(())

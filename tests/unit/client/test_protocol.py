@@ -746,7 +746,7 @@ def test_retained_messages_for_an_invalid_subscription_number_are_malformed(numb
     delivery.open(0, inbox)
     good = frame([0])
     columns = good.runs, good.run, good.sequence, good.lengths, good.payload
-    with pytest.raises(CodecError, match=f"valid publications for subscription {number}"):
+    with pytest.raises(CodecError, match=f"retained messages for subscription {number}"):
         delivery.notify_retained(frames.NotifyValid(number, True, *columns), counted=True)
     assert not inbox.queue
     assert delivery.notify_retained(frames.NotifyValid(0, True, *columns), counted=True) == {inbox}

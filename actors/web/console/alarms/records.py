@@ -1,4 +1,4 @@
-"""Stores records about alarms as retained publications.
+"""Stores records about alarms as retained messages.
 
 They therefore survive restarts, scaling and a restore, like the results that keep the alarms active. Their publisher is
 ACKNOWLEDGER, so they are addressed like the results of a shared rule: only a filter that requires the hidden attribute

@@ -136,7 +136,7 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
 def addressed_retained(
     session: Session, number: int, publications: list[RetainedPublication]
 ) -> list[RetainedPublication]:
-    """Return the retained publications without the results and records that the subscription must not receive."""
+    """Return the retained messages without the results and records that the subscription must not receive."""
     if not _is_ngsi_server(session):
         parts = ((one, _public_part(one.publisher, one.payload)) for one in publications)
         publications = [one if part is one.payload else replace(one, payload=part) for one, part in parts if part]

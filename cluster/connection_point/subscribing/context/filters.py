@@ -34,7 +34,7 @@ from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 
 REMEMBERED = 10_000
-"""Number of deliveries tracked per client to deduplicate retained publications after context changes; about 250 bytes
+"""Number of deliveries tracked per client to deduplicate retained messages after context changes; about 250 bytes
 each.
 """
 
@@ -99,7 +99,7 @@ class ContextFilter:
     filings: list[Filing] = field(default_factory=list)
     """The versions of the filter that the matchers index: one, or old and new while its variables change."""
     served: Tree | None = None
-    """The version of the filter for which retained publications have already been delivered.
+    """The version of the filter for which retained messages have already been delivered.
 
     It has the earlier `$name` values substituted. None if unknown.
     """
@@ -144,14 +144,14 @@ class ContextFilters:
 
     Args:
         context: The client's current values.
-        wants_retained: The numbers of its subscriptions that receive retained publications (initial="valid").
+        wants_retained: The numbers of its subscriptions that receive retained messages (initial="valid").
     """
 
     def __init__(self, context: Context, wants_retained: set[int]) -> None:
         self._context = context
         self.wants_retained = wants_retained
         self.unserved: set[int] = set()
-        """The subscriptions that may still be owed retained publications that match the current `$name` values."""
+        """The subscriptions that may still be owed retained messages that match the current `$name` values."""
         self.by_number: dict[int, ContextFilter] = {}
         """The filters by subscription number.
 
@@ -174,9 +174,9 @@ class ContextFilters:
         """
         self._refiled_us = 0
         self._had: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
-        """The recently delivered publications, oldest first, so that none is sent again as a retained publication.
+        """The recently delivered publications, oldest first, so that none is sent again as a retained message.
 
-        Only the subscriptions that want retained publications are tracked.
+        Only the subscriptions that want retained messages are tracked.
         """
 
     @classmethod

@@ -14,7 +14,7 @@ them.
 
 Requests that arrive meanwhile are merged into one change. A change is a generator that yields the cost of each unit of
 work, or WAIT, so clients are scheduled fairly. Until step 2, the client's subscribe and unsubscribe requests wait.
-After each switch, subscriptions with initial="valid" receive the newly matching retained publications, and the next
+After each switch, subscriptions with initial="valid" receive the newly matching retained messages, and the next
 change waits for that.
 """
 
@@ -344,7 +344,7 @@ class ContextSwitching:
         session.queue.save()
 
     def _give_retained(self, session: Session, filters: ContextFilters, number: int) -> None:
-        """Start fetching retained publications for a subscription. Called just before the new values take effect."""
+        """Start fetching retained messages for a subscription. Called just before the new values take effect."""
         subscriptions, filter = session.subscriptions, filters.by_number[number]
         if number in session.queue.aside:
             # the client is not reading this subscription, so deliveries would use up the others' credit
