@@ -85,7 +85,7 @@ class ViewChanges:
         """Notify the parts that depend on the current or the next cluster membership view."""
         self._parts.interest.view_changed()
         self._parts.births.view_changed()
-        self._parts.initial_delivery.look_about()
+        self._parts.initial_delivery.update_peers()
         self._parts.client_departure.schedule_check()
 
     # Recovery ----------------------------------------------------------------------------------------------------

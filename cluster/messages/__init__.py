@@ -5,14 +5,15 @@
     publications    the data path and its acknowledgements
     subscriptions   subscription changes and their confirmations
     relay           the envelope for the next four, which travel between connection points
-    retained        queries for retained (valid) publications
+    retained        queries for retained publications
     forwarded       frames of a client whose durable session is at another connection point
     broker_metrics  per-connection-point statistics for MQTT's $SYS topics
     handover        migration of durable sessions and rule state
     matched         the records that exit points write to the matched output
     past            cuts and reads of the matched output, for subscriptions with `since`
     interest        announced sources, and whether subscriptions want them
-    membership, reports  joining and leaving; heartbeats and metrics
+    membership      joining and leaving
+    reports         heartbeats and metrics
     transition      view changes, from Prepare to Retire or Abort
     recovery        replacing failed processes
     sessions        where each client is logged in, and where its durable session is stored
@@ -23,18 +24,19 @@
     users           distribution of users and permissions
     reload          distribution of a reloaded configuration
     conditions      distribution and control of defined conditions
-    events, instructions the inputs and outputs of state machines
+    events          the inputs of state machines
+    instructions    their outputs
 
 Import them from `cluster.messages`. Add a new message to the union at the end of its file.
 
 The path of a publication, and what each hop adds:
 
     client          --Publish frame-->   connection point   session, acceptance time, publisher name
-             --Publications-->    access point       epoch, expected matchers, exit point, sequence numbers
-             --Batch-->           every matcher      the matching subscriptions in its partition
-             --Result-->          exit point         merges the results, orders and deduplicates
-             --Deliver-->         the subscribers' connection points
-             --Notify frame-->    subscriber
+                    --Publications-->    access point       epoch, expected matchers, exit point, sequence numbers
+                    --Batch-->           every matcher      the matching subscriptions in its partition
+                    --Result-->          exit point         merges the results, orders and deduplicates
+                    --Deliver-->         the subscribers' connection points
+                    --Notify frame-->    subscriber
 
 Acknowledgements return as Delivered (to the exit point), Acknowledge (to the publisher's connection point) and the
 Acknowledged frame. A subscription change travels as ChangeSubscriptions, ApplyChanges, Applied and Changed. It uses the

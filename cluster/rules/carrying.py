@@ -9,21 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
-
 from cluster.language.context import NO_CONTEXT
 from cluster.rules.condition import ENDING, PENDING, ConditionRow, ConditionRule
 from cluster.rules.keys import Key, bucket_bit
 from cluster.rules.needs import value_needs
 from cluster.rules.parsed import ParsedRule
-from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
 from cluster.rules.running import RunningRule
 from cluster.rules.silence import SilenceRow, WatchedRow
 from cluster.rules.table import AnyRow
 from cluster.rules.windows import NEVER
 from cluster.wire.results import NOTE_ATTRIBUTE
-
-_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
 def can_carry(old: ParsedRule, new: ParsedRule) -> bool:
@@ -33,7 +29,7 @@ def can_carry(old: ParsedRule, new: ParsedRule) -> bool:
 
 
 class CarriedState:
-    """The state of a running rule, converted for the rule `query`. The running rule must be closed afterwards.
+    """The state of a running rule, converted for the rule `parsed`. The running rule must be closed afterwards.
 
     Args:
         admits: The new filter, if it has changed. A key whose newest reading fails it is dropped.
@@ -42,67 +38,65 @@ class CarriedState:
 
     def __init__(
         self,
-        running_rule: RunningRule,
-        query: ParsedRule,
+        former: RunningRule,
+        parsed: ParsedRule,
         now_us: int,
         admits: Callable[[dict[str, Any]], bool | None] | None,
         *,
         keeps_history: bool,
     ) -> None:
-        self._old, self._new, self._now_us = running_rule.query, query, now_us
+        self._old, self._new, self._now_us = former.parsed, parsed, now_us
         self._admits, self._keeps_history = admits, keeps_history
         self._old_rule, self._rule = (
-            None if one.when is None else ConditionRule(one, running_rule.limits, NO_CONTEXT)
-            for one in (running_rule.query, query)
+            None if one.when is None else ConditionRule(one, former.limits, NO_CONTEXT)
+            for one in (former.parsed, parsed)
         )
-        self._has_other_values = value_needs(running_rule.query) != value_needs(query)
-        self._alarms = _alarms(running_rule)
-        state = self._state = running_rule.head()
-        fresh = RunningRule(query, now_us - state.skew_us, running_rule.limits)  # it has a row for each key in `expect`
-        state.query, state.timelines = query.text, dict(running_rule.timelines)
-        state.waiting = [one for one in running_rule.waiting() if self._is_admitted(one[1])]
-        state.clocks = dict(running_rule.clocks)
-        for key, row in running_rule.rows.items():
-            carried = self._row(row, running_rule.time_of_key(key, now_us), is_expected=key in fresh.rows)
+        self._has_other_values = value_needs(former.parsed) != value_needs(parsed)
+        self._alarms = _alarms(former)
+        state = self._state = former.head()
+        fresh = RunningRule(parsed, now_us - state.skew_us, former.limits)  # it has a row for each key in `expect`
+        state.query, state.timelines = parsed.text, dict(former.timelines)
+        state.waiting = [one for one in former.waiting() if self._is_admitted(one[1])]
+        state.clocks = dict(former.clocks)
+        for key, row in former.rows.items():
+            carried = self._row(row, former.time_of_key(key, now_us), is_expected=key in fresh.rows)
             # A row whose alarm has ended stays until the key's next reading, so that undoing the edit restores the
             # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
             if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
                 state.rows[key] = carried
-        retired = set(running_rule.query.expected_keys()) - running_rule.rows.keys()
+        retired = set(former.parsed.expected_keys()) - former.rows.keys()
         for key, row in fresh.rows.items():
-            is_own = running_rule.buckets is None or running_rule.buckets & bucket_bit(key)
+            is_own = former.buckets is None or former.buckets & bucket_bit(key)
             if is_own and key not in state.rows and key not in retired:
                 state.rows[key] = row
                 state.timelines.pop(key, None)
                 if key in fresh.clocks:
                     state.clocks[key] = fresh.clocks[key]
 
-    def load(
-        self, running_rule: RunningRule, *, note: str, restates: bool
-    ) -> tuple[list[RuleResult], list[RuleResult]]:
+    def load(self, rule: RunningRule, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
         """Load the state into the new rule, and return the ends and the starts of alarms, numbered in that order.
 
         With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
         """
-        running_rule.resume(self._state, {})
-        before, after = self._alarms, _alarms(running_rule)
+        rule.resume(self._state, {})
+        before, after = self._alarms, _alarms(rule)
         ends = [self._end_of(one, note) for name, one in before.items() if restates or name not in after]
         starts = [one for name, one in after.items() if restates or name not in before]
         for one in (*ends, *starts):
-            running_rule.emitted += 1
-            one.number, one.at_us = running_rule.emitted, self._now_us
+            rule.emitted += 1
+            one.number, one.at_us = rule.emitted, self._now_us
         return ends, starts
 
     def _end_of(self, alarm: RuleResult, note: str) -> RuleResult:
         # A silence ends with "retired", because "back" would claim that the device has reported.
         what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
         added[NOTE_ATTRIBUTE] = note
-        own = {} if alarm.arrival is None else _attributes(alarm.arrival.payload)
+        own = {} if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
         # The added attributes come first, because the limit of a publication cuts off the last ones.
         return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | own | added)
 
     def _is_admitted(self, arrival: RuleInput) -> bool:
-        return self._admits is None or bool(self._admits(_attributes(arrival.payload)))
+        return self._admits is None or bool(self._admits(decode_attributes(arrival.payload)))
 
     def _row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
         """Convert a key's row, or return None to drop the key. `now_us` is on the key's timeline."""
@@ -144,8 +138,8 @@ class CarriedState:
             rule.adopt(row, None, needs_proof=True)
 
 
-def _alarms(running_rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
-    emitted = running_rule.emitted
-    found = {(one.key, one.what): one for one in running_rule.current()}
-    running_rule.emitted = emitted
-    return found
+def _alarms(rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
+    emitted = rule.emitted
+    alarms = {(one.key, one.what): one for one in rule.current()}
+    rule.emitted = emitted  # `current` has numbered these results, but they are not sent
+    return alarms

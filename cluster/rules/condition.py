@@ -31,6 +31,7 @@ from cluster.rules.rows import (
     RuleLimits,
     RuleResult,
     SavedRow,
+    decode_attributes,
     seconds_text,
     size_of,
 )
@@ -38,16 +39,11 @@ from cluster.rules.windows import NEVER, Accumulator
 
 OFF, PENDING, ON, ENDING = range(4)
 
-_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
-
 
 class ConditionRow(SavedRow, array_like=True, tag=10):
     state: int = OFF
     state_us: int = NEVER
-    """When the pending start or end of the alarm is due to be reported.
-
-    The options `lasting` and `ended_for` set the delay.
-    """
+    """When the pending start or end of the alarm is due to be reported, after `lasting` or `ended_for`."""
     since_us: int = 0
     """When the condition started."""
     newest: RuleInput | None = None
@@ -59,13 +55,13 @@ class ConditionRow(SavedRow, array_like=True, tag=10):
 class ConditionRule(ExpressionRule):
     """Emits "entered" when a key's condition starts, and "left" when it ends."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.when is not None
-        self._memory = RowMemory(query.when, query.until, limit=limits.parts, context=context)
-        self._when = self._memory.compile(query.when)
-        self._until = None if query.until is None else self._memory.compile(query.until)
-        self._lasting_us = query.lasting or 0
-        self._ended_for_us = query.ended_for or 0
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.when is not None
+        self._memory = RowMemory(parsed.when, parsed.until, limit=limits.parts, context=context)
+        self._when = self._memory.compile(parsed.when)
+        self._until = None if parsed.until is None else self._memory.compile(parsed.until)
+        self._lasting_us = parsed.lasting or 0
+        self._ended_for_us = parsed.ended_for or 0
 
     def new(self, at_us: int) -> ConditionRow:
         return ConditionRow(time_us=at_us, memory=self._memory.new())
@@ -79,11 +75,11 @@ class ConditionRule(ExpressionRule):
 
     def fire(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         """Report the condition's start or end if its delay is over, then expire window values and re-evaluate."""
-        results = self._end_state(row, at_us)
+        results = self._report_if_due(row, at_us)
         if self._memory.next_us(row.memory) <= at_us:
             assert row.newest is not None, "a window has values only after a reading"
             self._memory.expire(row.memory, at_us)
-            attributes = _attributes(row.newest.payload)
+            attributes = decode_attributes(row.newest.payload)
             # If both conditions hold, each expiring value would otherwise start or end the alarm again.
             if row.state != OFF or self._until is None or self._until(attributes, row.memory) is not True:
                 return results + self._evaluate(row, attributes, at_us)
@@ -100,7 +96,7 @@ class ConditionRule(ExpressionRule):
         memory, row.memory = row.memory, self._memory.new()
         if row.newest is None:
             return
-        attributes = _attributes(row.newest.payload)
+        attributes = decode_attributes(row.newest.payload)
         self._memory.add(row.memory, attributes, row.time_us)
         if former is not None:
             self._memory.inherit(row.memory, former._memory, memory)
@@ -113,7 +109,7 @@ class ConditionRule(ExpressionRule):
         if row.state == OFF:
             if self._when(attributes, row.memory) is True:
                 row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
-                results = self._end_state(row, at_us)
+                results = self._report_if_due(row, at_us)
         elif row.state == PENDING:
             if self._when(attributes, row.memory) is False or (
                 self._until is not None and self._until(attributes, row.memory) is True
@@ -122,7 +118,7 @@ class ConditionRule(ExpressionRule):
         elif row.state == ON:
             if self._is_over(attributes, row.memory):
                 row.state, row.state_us, row.ended_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
-                results = self._end_state(row, at_us)
+                results = self._report_if_due(row, at_us)
         elif self._is_over(attributes, row.memory) is False:
             row.state, row.state_us = ON, NEVER
         row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
@@ -153,7 +149,7 @@ class ConditionRule(ExpressionRule):
             return self._when(attributes, []) is True
         return self._is_over(attributes, []) is True
 
-    def _end_state(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
+    def _report_if_due(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         if row.state_us > at_us:
             return []
         entered = row.state == PENDING
@@ -175,7 +171,7 @@ class ConditionRule(ExpressionRule):
         results = super().retire(row, device, at_us)
         if results is None or row.newest is None:
             return results
-        return results + self._evaluate(row, _attributes(row.newest.payload), at_us)
+        return results + self._evaluate(row, decode_attributes(row.newest.payload), at_us)
 
     def is_empty(self, row: ConditionRow) -> bool:
         return row.state == OFF and not self._memory.used

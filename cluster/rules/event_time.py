@@ -23,15 +23,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heappush
 from typing import Any
 
-import msgspec
-
 from cluster.helpers.timestamps import unambiguous_seconds_at
 from cluster.rules.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN, KeyClock
 from cluster.rules.keys import Key
 from cluster.rules.lexer import SECOND
 from cluster.rules.needs import SKEW_US, combines_devices, reach_us
 from cluster.rules.parsed import ParsedRule
-from cluster.rules.rows import RuleInput, RuleResult, seconds_text, size_of
+from cluster.rules.rows import RuleInput, RuleResult, decode_attributes, seconds_text, size_of
 from cluster.rules.skips import value_text
 from cluster.rules.table import LARGE_FILL, RowTable
 from cluster.rules.windows import NEVER
@@ -54,8 +52,6 @@ CLOCK_SIZE, BUFFERED_SIZE = 500, 120
 Buffered = tuple[int, str, int, int, RuleInput, bool]
 """A buffered reading: its time, publisher, instance and sequence, the reading, and whether it has a usable value."""
 
-_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
-
 
 def timestamp_us(value: Any) -> int | None:
     """Return an attribute's value as a time in microseconds since 1970, or None if it is not a valid time."""
@@ -67,20 +63,20 @@ def timestamp_us(value: Any) -> int | None:
 class EventTime:
     """The clocks and reorder buffers of the keys of one rule with `at`."""
 
-    def __init__(self, query: ParsedRule, table: RowTable) -> None:
-        assert query.at is not None
-        self._attribute = query.at
+    def __init__(self, parsed: ParsedRule, table: RowTable) -> None:
+        assert parsed.at is not None
+        self._attribute = parsed.at
         self._table = table
         self._rule = table.rule
-        self._late_us = query.late or 0
-        self._reach_us = reach_us(query)
-        self._is_ordered = query.ordered
+        self._late_us = parsed.late or 0
+        self._reach_us = reach_us(parsed)
+        self._is_ordered = parsed.ordered
         self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock
-        self._is_stateless = query.rule == "only" and self._reach_us == NEVER
-        self._buffers = query.ordered or (self._late_us > 0 and not (self._is_periodic and self._reach_us))
-        self._watches_gaps = query.rule in ("when", "silent")
-        is_alarm = self._watches_gaps or query.rule == "only"
-        self._trusts_spacing = self._buffers and is_alarm and not query.ordered and not combines_devices(query)
+        self._is_stateless = parsed.rule == "only" and self._reach_us == NEVER
+        self._buffers = parsed.ordered or (self._late_us > 0 and not (self._is_periodic and self._reach_us))
+        self._watches_gaps = parsed.rule in ("when", "silent")
+        is_alarm = self._watches_gaps or parsed.rule == "only"
+        self._trusts_spacing = self._buffers and is_alarm and not parsed.ordered and not combines_devices(parsed)
         self._grace_us = 0
         """The time that devices have to reconnect after the latest outage."""
         self.clocks: dict[Key, KeyClock] = {}
@@ -268,7 +264,9 @@ class EventTime:
         row = self._table.rows.get(key)
         if row is None or not self._watches_gaps or now_us - clock.arrived_us < SECOND:
             return
-        if self._rule.is_sign_of_life(_attributes(arrival.payload)) and self._rule.hear(row, clock.expected_us(now_us)):
+        if self._rule.is_sign_of_life(decode_attributes(arrival.payload)) and self._rule.hear(
+            row, clock.expected_us(now_us)
+        ):
             self._table.rewrite(key)
 
     # Time ----------------------------------------------------------------------------------------------------------
@@ -364,7 +362,7 @@ class EventTime:
 
     def _release(self, key: Key, clock: KeyClock) -> list[RuleResult]:
         at_us, _, _, _, arrival, is_usable = self._pop(key)
-        results = self._apply(key, clock, at_us, arrival, _attributes(arrival.payload), False, is_usable)
+        results = self._apply(key, clock, at_us, arrival, decode_attributes(arrival.payload), False, is_usable)
         if clock.excused_us:
             self._allow_for_reconnecting(key)
         return results

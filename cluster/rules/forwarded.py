@@ -72,17 +72,17 @@ class ForwardedKeys:
     `skew_us` is always wall-clock time minus rule time. The times of returned results are in rule time.
     """
 
-    def __init__(self, query: ParsedRule, table: RowTable) -> None:
+    def __init__(self, parsed: ParsedRule, table: RowTable) -> None:
         self._table = table
         self._rule = table.rule
-        self._silent_us = query.silent or 0
-        self._combines_devices = combines_devices(query)
-        self._reach_us = reach_us(query)
-        self._may_wait = query.rule != "every"  # its timer only releases readings that have arrived
+        self._silent_us = parsed.silent or 0
+        self._combines_devices = combines_devices(parsed)
+        self._reach_us = reach_us(parsed)
+        self._may_wait = parsed.rule != "every"  # its timer only releases readings that have arrived
         self.timelines: dict[Key, Timeline] = {}
         self.waiting: dict[str, dict[Key, None]] = {}
         """The keys with a timer that is due but lacks proof, by forwarder."""
-        self._is_alarm = query.when is not None
+        self._is_alarm = parsed.when is not None
         self._newest_us: dict[Key, int] = {}
         """The wall-clock time of the newest reading of keys that need no row. It only sets `late`, and is not saved."""
 

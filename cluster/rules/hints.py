@@ -102,14 +102,14 @@ def sought_texts(filter: Tree, attribute: str, *, with_patterns: bool = False) -
             yield from ((node, one) for one in values if isinstance(one, str))
 
 
-def _stuck_alarm(filter: Tree, query: ParsedRule) -> str:
+def _stuck_alarm(filter: Tree, parsed: ParsedRule) -> str:
     """Return a hint if an alarm can never start or never end. Otherwise ""."""
-    if query.when is None:
+    if parsed.when is None:
         return ""
-    when = expression_text(query.when)
-    if not _admits(filter, query.when, True):
+    when = expression_text(parsed.when)
+    if not _admits(filter, parsed.when, True):
         return f"the alarm can never start: the filter admits no reading for which {when} is true"
-    end, outcome = (query.when, False) if query.until is None else (query.until, True)
+    end, outcome = (parsed.when, False) if parsed.until is None else (parsed.until, True)
     if end != AllOf(()) and not _admits(filter, end, outcome):
         return (
             f"the alarm can never end: the filter admits no reading for which {expression_text(end)} is "
@@ -158,13 +158,13 @@ def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
     return tree.EVERYTHING if names_of(predicate) else predicate if outcome else tree.Not(predicate)
 
 
-def never_true(query: ParsedRule) -> str:
+def never_true(parsed: ParsedRule) -> str:
     """Return a hint if one of a rule's expressions, or one alternative of it, can never be true. Otherwise ""."""
-    for condition in (query.when, query.until, query.only, query.urgent):
+    for condition in (parsed.when, parsed.until, parsed.only, parsed.urgent):
         if condition is not None and (hint := _hint(condition)):
             return hint
-    if query.when is not None and _needs_told(query.when):
-        when = expression_text(query.when)
+    if parsed.when is not None and _needs_told(parsed.when):
+        when = expression_text(parsed.when)
         return f"{when} is never true: told() has no value before the alarm's first result; use previous(), or `only`"
     return ""
 

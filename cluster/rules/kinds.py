@@ -14,25 +14,27 @@ from cluster.rules.silence import SilenceRule, WatchedConditionRule
 from cluster.rules.top import TopRule
 
 
-def states_of(query: ParsedRule) -> list[str]:
+def states_of(parsed: ParsedRule) -> list[str]:
     """Return the result types that describe a key's current state, such as "entered" or "silent".
 
     Retiring a key withdraws each of them.
     """
-    states = ["entered"] * (query.when is not None) + ["silent"] * (query.silent is not None)
-    return states or ["report" if query.rule == "show" else "reading"]
+    states = ["entered"] * (parsed.when is not None) + ["silent"] * (parsed.silent is not None)
+    return states or ["report" if parsed.rule == "show" else "reading"]
 
 
-def rule_of(query: ParsedRule, limits: RuleLimits, context: Context) -> RuleType:
+def rule_of(parsed: ParsedRule, limits: RuleLimits, context: Context) -> RuleType:
     """Return the object that evaluates this kind of rule."""
-    if query.rule == "when":
+    if parsed.rule == "when":
         return (
-            ConditionRule(query, limits, context)
-            if query.silent is None
-            else WatchedConditionRule(query, limits, context)
+            ConditionRule(parsed, limits, context)
+            if parsed.silent is None
+            else WatchedConditionRule(parsed, limits, context)
         )
-    if query.rule == "show":
-        return RunningReportRule(query, limits, context) if query.every is None else ReportRule(query, limits, context)
+    if parsed.rule == "show":
+        return (
+            RunningReportRule(parsed, limits, context) if parsed.every is None else ReportRule(parsed, limits, context)
+        )
     rules: dict[str, type[RuleType]] = {
         "silent": SilenceRule,
         "top": TopRule,
@@ -40,4 +42,4 @@ def rule_of(query: ParsedRule, limits: RuleLimits, context: Context) -> RuleType
         "every": PeriodRule,
         "only": OnlyRule,
     }
-    return rules[query.rule](query, limits, context)  # type: ignore[call-arg]
+    return rules[parsed.rule](parsed, limits, context)  # type: ignore[call-arg]

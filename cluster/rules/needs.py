@@ -44,15 +44,22 @@ _UNORDERED = ("mean", "min", "max", "sum", "count")
 """The aggregates whose value does not depend on the order of their readings."""
 
 
-def expressions_of(query: ParsedRule) -> list[Node]:
-    nodes = query.when, query.until, query.only, query.urgent, query.by, *(one.aggregate for one in query.show or ())
+def expressions_of(parsed: ParsedRule) -> list[Node]:
+    nodes = (
+        parsed.when,
+        parsed.until,
+        parsed.only,
+        parsed.urgent,
+        parsed.by,
+        *(one.aggregate for one in parsed.show or ()),
+    )
     return [node for node in nodes if node is not None]
 
 
-def key_needs(query: ParsedRule) -> dict[str, int]:
+def key_needs(parsed: ParsedRule) -> dict[str, int]:
     """Return the attributes that `per` needs, each with the bitmask of the types that it accepts."""
     needs: dict[str, int] = {}
-    for part in () if query.per is None else query.per.parts:
+    for part in () if parsed.per is None else parsed.per.parts:
         if isinstance(part, AttributeKey):
             needs[part.name] = VALUE
         elif isinstance(part, GridCell):
@@ -60,11 +67,11 @@ def key_needs(query: ParsedRule) -> dict[str, int]:
     return needs
 
 
-def value_needs(query: ParsedRule) -> dict[str, int]:
+def value_needs(parsed: ParsedRule) -> dict[str, int]:
     """Return the attributes that the rule's expressions read, each with the bitmask of the types that they accept."""
-    needs = {name: VALUE for name in (query.distinct, query.latest) if name is not None}
-    for node in expressions_of(query):
-        for name, kinds in _reads(node, NUMBER if node is query.by else VALUE):
+    needs = {name: VALUE for name in (parsed.distinct, parsed.latest) if name is not None}
+    for node in expressions_of(parsed):
+        for name, kinds in _reads(node, NUMBER if node is parsed.by else VALUE):
             needs[name] = needs.get(name, 0) | kinds
     return needs
 
@@ -115,16 +122,17 @@ def unfit_name(needs: Mapping[str, int], attributes: Mapping[str, Any]) -> str |
     return None
 
 
-def fit_with_rule(fit: Fit, query: ParsedRule, seen: Seen) -> Fit:
+def fit_with_rule(fit: Fit, parsed: ParsedRule, seen: Seen) -> Fit:
     """Extend the check of a subscription's filter against observed readings to the attributes of its rule."""
-    required = key_needs(query) | ({} if query.at is None else {query.at: NUMBER | STRING})
-    values = value_needs(query)
+    required = key_needs(parsed) | ({} if parsed.at is None else {parsed.at: NUMBER | STRING})
+    values = value_needs(parsed)
     misfits = misfits_of(values | required, seen)
     unfit = {one.attribute for one in misfits}
-    has_alternatives = query.rule in ("show", "every") or any(
-        isinstance(node, AnyOf | NotTrue) for node in walk(*expressions_of(query))
+    # A rule with alternatives, such as `a or b` or several aggregates, still works if only some of its values fit.
+    has_alternatives = parsed.rule in ("show", "every") or any(
+        isinstance(node, AnyOf | NotTrue) for node in walk(*expressions_of(parsed))
     )
-    is_usable = has_alternatives and not unfit & required.keys() and (query.rule == "every" or values.keys() - unfit)
+    is_usable = has_alternatives and not unfit & required.keys() and (parsed.rule == "every" or values.keys() - unfit)
     known = {one.attribute for one in fit.misfits}
     more = tuple(one for one in misfits if one.attribute not in known)
     return Fit(fit.possible and bool(not unfit or is_usable), fit.misfits + more, fit.readings)
@@ -133,14 +141,15 @@ def fit_with_rule(fit: Fit, query: ParsedRule, seen: Seen) -> Fit:
 class ValueCheck:
     """Detects the readings that have no value which a rule can use, such as "unavailable" in place of a number."""
 
-    def __init__(self, query: ParsedRule, context: Context) -> None:
-        nodes = expressions_of(query)
-        uses_any = query.silent is not None or query.rule == "every"
+    def __init__(self, parsed: ParsedRule, context: Context) -> None:
+        nodes = expressions_of(parsed)
+        # Silence detection, batching and `count()` use every reading, whatever its values.
+        uses_any = parsed.silent is not None or parsed.rule == "every"
         uses_any = uses_any or any(isinstance(node, Aggregate) and node.operand is None for node in walk(*nodes))
-        self._needs = {} if uses_any else value_needs(query)
-        self._needs_all = query.rule == "top"
+        self._needs = {} if uses_any else value_needs(parsed)
+        self._needs_all = parsed.rule == "top"
         memory = RowMemory(limit=1, context=context)
-        is_memoryless = query.rule in ("when", "only") and not is_stateful(*nodes)
+        is_memoryless = parsed.rule in ("when", "only") and not is_stateful(*nodes)
         self._conditions = [memory.compile(node) for node in nodes] if is_memoryless else []
 
     def unusable(self, attributes: Mapping[str, Any]) -> str | None:
@@ -154,58 +163,58 @@ class ValueCheck:
         return name if fits_none else None
 
 
-def reach_us(query: ParsedRule) -> int:
+def reach_us(parsed: ParsedRule) -> int:
     """Return how late an out-of-order reading may be and still be used by the rule.
 
     Lateness is measured from the key's newest reading. An old reading must not replace a newer state. But it still
     belongs in a total or in a window, and where a key combines several devices, an old reading may be the newest one of
     its device.
     """
-    nodes = list(walk(*expressions_of(query)))
+    nodes = list(walk(*expressions_of(parsed)))
     aggregates = [node for node in nodes if isinstance(node, Aggregate)]
-    if query.rule in ("every", "at_most"):
+    if parsed.rule in ("every", "at_most"):
         return NEVER
     if any(node.function not in _UNORDERED and not isinstance(node.operand, Selected) for node in aggregates):
         return 0
-    if query.rule in ("top", "show") and query.latest is None:
-        return query.within if isinstance(query.within, int) else NEVER
-    if query.rule == "only" and not is_stateful(query.only):
+    if parsed.rule in ("top", "show") and parsed.latest is None:
+        return parsed.within if isinstance(parsed.within, int) else NEVER
+    if parsed.rule == "only" and not is_stateful(parsed.only):
         return NEVER
     reaches = [node.span if isinstance(node.span, int) else SKEW_US for node in aggregates]
-    if _joins_devices(query):
+    if _joins_devices(parsed):
         reaches.append(SKEW_US)
     return min(reaches, default=0)
 
 
-def _joins_devices(query: ParsedRule) -> bool:
-    nodes = list(walk(*expressions_of(query)))
-    joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(query)) > 1
-    return joins or query.latest is not None or any(isinstance(node, HowMany) for node in nodes)
+def _joins_devices(parsed: ParsedRule) -> bool:
+    nodes = list(walk(*expressions_of(parsed)))
+    joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(parsed)) > 1
+    return joins or parsed.latest is not None or any(isinstance(node, HowMany) for node in nodes)
 
 
-def combines_devices(query: ParsedRule) -> bool:
+def combines_devices(parsed: ParsedRule) -> bool:
     """Return whether the rule's text suggests that several devices send the readings of one key."""
-    parts = () if query.per is None else query.per.parts
+    parts = () if parsed.per is None else parsed.per.parts
     if not parts or any(isinstance(part, GridCell) for part in parts):
         return True
-    return _joins_devices(query) or any(isinstance(node, Selected) for node in walk(*expressions_of(query)))
+    return _joins_devices(parsed) or any(isinstance(node, Selected) for node in walk(*expressions_of(parsed)))
 
 
-def alarms_on_absence(query: ParsedRule) -> bool:
+def alarms_on_absence(parsed: ParsedRule) -> bool:
     """Return whether the alarm can be triggered by too few readings, as in `count(x, 5m) < 3`."""
 
-    def shrinks(node: Node) -> bool:
+    def falls_without_readings(node: Node) -> bool:
         return any(
             isinstance(one, Aggregate) and one.function in ("count", "sum", "increase") and isinstance(one.span, int)
             for one in walk(node)
         )
 
-    for node in walk(query.when):
-        if isinstance(node, Negated | NotTrue | Tested) and shrinks(node):
+    for node in walk(parsed.when):
+        if isinstance(node, Negated | NotTrue | Tested) and falls_without_readings(node):
             return True
         if isinstance(node, Compared) and (
-            (node.operator not in (">", ">=") and shrinks(node.left))
-            or (node.operator not in ("<", "<=") and shrinks(node.right))
+            (node.operator not in (">", ">=") and falls_without_readings(node.left))
+            or (node.operator not in ("<", "<=") and falls_without_readings(node.right))
         ):
             return True
     return False

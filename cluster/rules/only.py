@@ -27,10 +27,10 @@ class OnlyRow(SavedRow, array_like=True, tag=16):
 class OnlyRule(ExpressionRule):
     """Emits a "reading" result for each reading that satisfies the condition."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.only is not None
-        self._memory = RowMemory(query.only, limit=limits.parts, context=context)
-        self._only = self._memory.compile(query.only)
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.only is not None
+        self._memory = RowMemory(parsed.only, limit=limits.parts, context=context)
+        self._only = self._memory.compile(parsed.only)
         self._told_names = self._memory.told_names
 
     def new(self, at_us: int) -> OnlyRow:

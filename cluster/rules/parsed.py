@@ -12,7 +12,7 @@
 `lifetime` belongs to the subscription, and may also stand alone after `then`. The broker adds `opened_us`, the start of
 the lifetime, when it stores a durable subscription.
 
-`parser.py` builds a Query from text, and `keywords.py` from Python keyword arguments.
+`parser.py` builds a ParsedRule from text, and `keywords.py` from Python keyword arguments.
 """
 
 from __future__ import annotations
@@ -136,36 +136,36 @@ class ParsedRule(msgspec.Struct, frozen=True, kw_only=True):
         return []
 
 
-def checked(query: ParsedRule) -> ParsedRule:
-    """Validate the combination of options and return the query. Raises FilterError."""
-    rule = query.rule
-    if rule == "lifetime" and query != ParsedRule(rule=rule, lifetime=query.lifetime, opened_us=query.opened_us):
+def checked(parsed: ParsedRule) -> ParsedRule:
+    """Validate the combination of options and return the rule. Raises FilterError."""
+    rule = parsed.rule
+    if rule == "lifetime" and parsed != ParsedRule(rule=rule, lifetime=parsed.lifetime, opened_us=parsed.opened_us):
         raise FilterError(f"only 'lifetime' can be used without a rule: one of {', '.join(RULES)}")
     allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending", "opened_us")
-    for name in query.__struct_fields__[1:]:
-        if getattr(query, name) not in (None, False) and name not in allowed:
-            takes = ", ".join(OPTIONS[rule])
-            raise FilterError(f"{rule!r} takes no {name!r}; its options are {takes}")
+    for name in parsed.__struct_fields__[1:]:
+        if getattr(parsed, name) not in (None, False) and name not in allowed:
+            options = ", ".join(OPTIONS[rule])
+            raise FilterError(f"{rule!r} takes no {name!r}; its options are {options}")
     for name in NEEDED.get(rule, ()):
-        if getattr(query, name) is None:
+        if getattr(parsed, name) is None:
             raise FilterError(_missing(rule, name))
-    if rule == "only" and query.per is None and expression.is_stateful(query.only):
+    if rule == "only" and parsed.per is None and expression.is_stateful(parsed.only):
         raise FilterError(_missing("only' with last, told or an aggregate", "per"))
-    if query.by is not None and expression.is_stateful(query.by):
+    if parsed.by is not None and expression.is_stateful(parsed.by):
         raise FilterError("'by' ranks a reading by itself, so it cannot use last, told, how_many or aggregates")
-    if query.distinct is not None and query.latest is not None:
+    if parsed.distinct is not None and parsed.latest is not None:
         raise FilterError("'distinct' ranks the best reading of each value and 'latest' the newest: choose one")
-    _check_spans(query)
-    if query.expect is not None:
-        _check_expected(query)
-    if query.show is not None:
-        _check_shown(query)
-    if query.late is not None and query.at is None:
-        if rule != "show" or not isinstance(query.every, int | Months) or query.ordered:
+    _check_spans(parsed)
+    if parsed.expect is not None:
+        _check_expected(parsed)
+    if parsed.show is not None:
+        _check_shown(parsed)
+    if parsed.late is not None and parsed.at is None:
+        if rule != "show" or not isinstance(parsed.every, int | Months) or parsed.ordered:
             raise FilterError("'late' needs 'at', except in a 'show' rule with a time for 'every' and no 'ordered'")
-        if isinstance(query.every, int) and query.late > MAX_PANES * query.every:
+        if isinstance(parsed.every, int) and parsed.late > MAX_PANES * parsed.every:
             raise FilterError(f"without 'at', 'late' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
-    return query
+    return parsed
 
 
 def _missing(rule: str, option: str) -> str:
@@ -174,13 +174,13 @@ def _missing(rule: str, option: str) -> str:
     return f"{rule!r} needs {option!r}"
 
 
-def _check_spans(query: ParsedRule) -> None:
-    period = query.within if query.rule == "at_most" else query.every
-    if isinstance(period, ReadingCount) and query.rule != "show":
-        raise FilterError(f"the period of {query.rule!r} is a time; only 'top', 'show' and functions count readings")
-    if isinstance(query.within, Months) and period is None:
+def _check_spans(parsed: ParsedRule) -> None:
+    period = parsed.within if parsed.rule == "at_most" else parsed.every
+    if isinstance(period, ReadingCount) and parsed.rule != "show":
+        raise FilterError(f"the period of {parsed.rule!r} is a time; only 'top', 'show' and functions count readings")
+    if isinstance(parsed.within, Months) and period is None:
         raise FilterError("a sliding window needs a fixed length, such as 30d, not months")
-    if query.timezone is None:
+    if parsed.timezone is None:
         return
     if period is None or isinstance(period, ReadingCount):
         raise FilterError("'timezone' sets where periods start, so it needs 'every' with a time")
@@ -188,28 +188,28 @@ def _check_spans(query: ParsedRule) -> None:
         raise FilterError("with 'timezone', a period must divide an hour, be hours that divide a day, or be whole days")
 
 
-def _check_expected(query: ParsedRule) -> None:
-    parts = () if query.per is None else query.per.parts
-    if query.silent is None:
+def _check_expected(parsed: ParsedRule) -> None:
+    parts = () if parsed.per is None else parsed.per.parts
+    if parsed.silent is None:
         raise FilterError("'expect' lists the keys to watch for silence, so it needs 'silent'")
-    if isinstance(query.expect, ExpectedBox):
+    if isinstance(parsed.expect, ExpectedBox):
         if len(parts) != 1 or not isinstance(parts[0], GridCell):
             raise FilterError("'expect box(...)' needs 'per cell(...)'")
-        if len(query.expected_keys()) > MAX_EXPECTED:
+        if len(parsed.expected_keys()) > MAX_EXPECTED:
             raise FilterError(f"the box has more than {MAX_EXPECTED} cells", limit=MAX_EXPECTED)
     elif len(parts) != 1 or isinstance(parts[0], GridCell):
         raise FilterError("'expect' with values needs 'per' with one attribute or publisher()")
 
 
-def _check_shown(query: ParsedRule) -> None:
-    assert query.show is not None
-    names = [shown.name for shown in query.show]
-    twice = next((name for name in names if names.count(name) > 1), None)
-    if twice is not None:
-        raise FilterError(f"'show' has two values named {twice!r}: name one with 'as'")
-    if query.every is not None and query.within is not None:
-        periods, rest = divmod(length_of(query.within), length_of(query.every))
-        if rest or type(query.within) is not type(query.every):
+def _check_shown(parsed: ParsedRule) -> None:
+    assert parsed.show is not None
+    names = [shown.name for shown in parsed.show]
+    duplicate = next((name for name in names if names.count(name) > 1), None)
+    if duplicate is not None:
+        raise FilterError(f"'show' has two values named {duplicate!r}: name one with 'as'")
+    if parsed.every is not None and parsed.within is not None:
+        periods, rest = divmod(length_of(parsed.within), length_of(parsed.every))
+        if rest or type(parsed.within) is not type(parsed.every):
             raise FilterError("'within' must be a multiple of 'every'")
         if periods > MAX_PANES:
             raise FilterError(f"'within' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
@@ -225,14 +225,14 @@ def shown_name(aggregate: Aggregate) -> str:
     return f"{aggregate.operand.name}_{aggregate.function}"
 
 
-def _option_text(query: ParsedRule, name: str) -> str:
-    value = getattr(query, name)
+def _option_text(parsed: ParsedRule, name: str) -> str:
+    value = getattr(parsed, name)
     if value is None or value is False:
         return ""
     if name in ("ordered", "shared"):
         return name
     if name == "by":
-        return f"by {expression_text(value)} {'desc' if query.descending else 'asc'}"
+        return f"by {expression_text(value)} {'desc' if parsed.descending else 'asc'}"
     if name == "show":
         return "show " + ", ".join(_shown_text(one) for one in value)
     if name == "expect":

@@ -85,7 +85,7 @@ def parse_key(text: str) -> Per | None:
 
 
 def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) -> None:
-    """Parse the arguments of the rule or option `name`, and store them in `fields`, the arguments for Query."""
+    """Parse the arguments of the rule or option `name`, and store them in `fields`, for `ParsedRule`."""
     if name in CONDITIONS:
         fields[name] = parser.condition()
     elif name in SPANS:
@@ -116,12 +116,12 @@ def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) ->
 
 def _count(parser: ExpressionParser, name: str, limit: int) -> int:
     position = parser.position
-    found = parser.literal()
-    if type(found) is not int or found < 1:
+    count = parser.literal()
+    if type(count) is not int or count < 1:
         raise FilterError(f"{name!r} needs a number of readings, 1 or more", position=position)
-    if found > limit:
+    if count > limit:
         raise FilterError(f"{name!r} may be {limit} at most", position=position, limit=limit)
-    return found
+    return count
 
 
 def _timezone(parser: ExpressionParser) -> str:
@@ -153,16 +153,16 @@ def _expected(parser: ExpressionParser) -> ExpectedKeys | ExpectedBox:
 
 
 def _shown(parser: ExpressionParser) -> tuple[Shown, ...]:
-    found: list[Shown] = []
+    outputs: list[Shown] = []
     while True:
         position = parser.position
-        if len(found) == MAX_SHOWN:
+        if len(outputs) == MAX_SHOWN:
             raise FilterError(f"more than {MAX_SHOWN} values", position=position, limit=MAX_SHOWN)
         aggregate = parser.aggregate()
         try:
             name = parser.name() if parser.accept_word("as") else shown_name(aggregate)
         except FilterError as error:
             raise error if error.position is not None else FilterError(error.reason, position=position) from error
-        found.append(Shown(aggregate, name))
+        outputs.append(Shown(aggregate, name))
         if not parser.accept(","):
-            return tuple(found)
+            return tuple(outputs)

@@ -56,12 +56,12 @@ class PeriodRow(SavedRow, array_like=True, tag=15):
 class PeriodRule(ExpressionRule):
     """Emits buffered readings as "reading" at the end of each period, and urgent ones immediately as "urgent"."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert isinstance(query.every, int | Months)
-        self._calendar, self._limit = Calendar(query.every, query.timezone), limits.parts
-        self._latest, self._at = query.latest, query.at
-        self._memory = RowMemory(query.urgent, limit=limits.parts, context=context)
-        self._urgent = None if query.urgent is None else self._memory.compile(query.urgent)
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert isinstance(parsed.every, int | Months)
+        self._calendar, self._limit = Calendar(parsed.every, parsed.timezone), limits.parts
+        self._latest, self._at = parsed.latest, parsed.at
+        self._memory = RowMemory(parsed.urgent, limit=limits.parts, context=context)
+        self._urgent = None if parsed.urgent is None else self._memory.compile(parsed.urgent)
 
     def new(self, at_us: int) -> PeriodRow:
         """Return an empty buffer. This rule has a single key."""

@@ -20,10 +20,10 @@ class QuotaRow(SavedRow, array_like=True, tag=14):
 class QuotaRule(RuleType):
     """Rate-limits each key: emits a "reading" result until the period's quota is used up."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.at_most is not None
-        assert isinstance(query.within, int | Months)
-        self._at_most, self._calendar = query.at_most, Calendar(query.within, query.timezone)
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.at_most is not None
+        assert isinstance(parsed.within, int | Months)
+        self._at_most, self._calendar = parsed.at_most, Calendar(parsed.within, parsed.timezone)
 
     def new(self, at_us: int) -> QuotaRow:
         return QuotaRow(time_us=at_us)

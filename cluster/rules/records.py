@@ -47,10 +47,7 @@ _waiting = msgspec.msgpack.Decoder(tuple[int, RuleInput]).decode
 
 @dataclass(slots=True)
 class _LargeRow:
-    """Tracks the change log of a key whose state is too large to rewrite on every change.
-
-    The log follows a snapshot. This holds the space left in the log, and the number of its last record.
-    """
+    """The space left in the log that follows a large row's snapshot, and the number of the log's last record."""
 
     bytes_left: int
     steps_left: int = MAX_STEPS
@@ -60,14 +57,11 @@ class _LargeRow:
 class RuleRecorder:
     """Converts the changes to a rule's state into storage records. Initially the whole state counts as changed."""
 
-    def __init__(self, running_rule: RunningRule) -> None:
-        self._running_rule = running_rule
-        waiting: dict[RuleInput, int | None] = {one: at for at, one in running_rule.waiting()}
-        self._changes = running_rule.table.changes = RuleChanges(
-            dict.fromkeys(running_rule.rows),
-            waiting,
-            dict.fromkeys(running_rule.clocks),
-            dict.fromkeys(running_rule.timelines),
+    def __init__(self, rule: RunningRule) -> None:
+        self._running_rule = rule
+        waiting: dict[RuleInput, int | None] = {one: at for at, one in rule.waiting()}
+        self._changes = rule.table.changes = RuleChanges(
+            dict.fromkeys(rule.rows), waiting, dict.fromkeys(rule.clocks), dict.fromkeys(rule.timelines)
         )
         self._large: dict[Key, _LargeRow] = {}
         self._head = b""
@@ -131,6 +125,7 @@ class RuleRecorder:
                     self._large[key] = large
                     records.append((ROW + key, large.part, data))
                     continue
+            # The row is small, deleted or has a full log. A new snapshot makes its log obsolete.
             row = rows.get(key)
             if row is None or (large is not None and large.part):
                 removed.append(ROW + key)
@@ -140,9 +135,8 @@ class RuleRecorder:
                 if len(data) > SMALL_ROW_BYTES:
                     self._large[key] = _LargeRow(len(data))
         if changes.clocks or changes.timelines:
-            kind, times = (
-                (CLOCK, self._running_rule.clocks) if changes.clocks else (TIMELINE, self._running_rule.timelines)
-            )
+            kind = CLOCK if changes.clocks else TIMELINE
+            times = self._running_rule.clocks if changes.clocks else self._running_rule.timelines
             for key in changes.clocks or changes.timelines:  # only a rule with `at` has clocks, and it has no timelines
                 if key in times:
                     records.append((kind + key, 0, _encode(times[key])))

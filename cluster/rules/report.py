@@ -62,13 +62,13 @@ class ReportRule(RuleType):
 
     by_clock = True
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.show is not None
-        assert query.every is not None
-        self._length = length_of(query.every)
-        self._calendar = None if isinstance(query.every, ReadingCount) else Calendar(query.every, query.timezone)
-        self._reports_start = query.timezone is not None or isinstance(query.every, Months)
-        self._panes = length_of(query.within or query.every) // self._length
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.show is not None
+        assert parsed.every is not None
+        self._length = length_of(parsed.every)
+        self._calendar = None if isinstance(parsed.every, ReadingCount) else Calendar(parsed.every, parsed.timezone)
+        self._reports_start = parsed.timezone is not None or isinstance(parsed.every, Months)
+        self._panes = length_of(parsed.within or parsed.every) // self._length
         memory = RowMemory(limit=limits.parts, context=context)
         self._shown = [
             (
@@ -76,7 +76,7 @@ class ReportRule(RuleType):
                 one.aggregate.function,
                 None if one.aggregate.operand is None else memory.compile(one.aggregate.operand),
             )
-            for one in query.show
+            for one in parsed.show
         ]
         self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
         self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)
@@ -205,12 +205,12 @@ class RunningReportRow(SavedRow, array_like=True, tag=18):
 class RunningReportRule(ExpressionRule):
     """Emits a "report" with the updated aggregates after each reading."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.show is not None
-        assert not isinstance(query.within, Months)
-        nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, query.within) for one in query.show]
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.show is not None
+        assert not isinstance(parsed.within, Months)
+        nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, parsed.within) for one in parsed.show]
         self._memory = RowMemory(*nodes, limit=limits.parts, context=context)
-        self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]
+        self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(parsed.show, nodes, strict=True)]
 
     def new(self, at_us: int) -> RunningReportRow:
         return RunningReportRow(time_us=at_us, memory=self._memory.new())

@@ -20,6 +20,8 @@ from cluster.rules.keys import Key
 from cluster.rules.outages import Outages
 from cluster.rules.windows import NEVER
 
+decode_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
 
 class RuleInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A publication as input to a rule, identified by (publisher, instance, sequence)."""

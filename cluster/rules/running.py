@@ -40,7 +40,7 @@ from cluster.rules.kinds import rule_of, states_of
 from cluster.rules.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.rules.outages import Outages
 from cluster.rules.parsed import ParsedRule
-from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits, RuleResult, size_of
+from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits, RuleResult, decode_attributes, size_of
 from cluster.rules.saved_state import FORMAT, SavedRuleState, decode_state, replay_steps
 from cluster.rules.side_messages import SideMessages
 from cluster.rules.silence import WatchedRow, eviction_of
@@ -58,8 +58,6 @@ EVICTION_PAUSE_US = 60_000_000
 """The longest time between two batches of silent keys that are evicted."""
 ONE_KEY = key_of_values(())
 
-_attributes = msgspec.msgpack.Decoder(dict[str, Any])
-
 
 class RunningRule:
     """The running state of one subscription's rule.
@@ -72,13 +70,13 @@ class RunningRule:
 
     def __init__(
         self,
-        query: ParsedRule,
+        parsed: ParsedRule,
         since_us: int,
         limits: RuleLimits | None = None,
         budget: RuleBudget | None = None,
         context: Context = NO_CONTEXT,
     ) -> None:
-        self.query = query
+        self.parsed = parsed
         self.limits = limits or RuleLimits()
         self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
@@ -92,18 +90,18 @@ class RunningRule:
         self._stall_us: int | None = None
         """The rule time at which the process stalled, or None if the latest step was not a stall."""
         self._context = context
-        self._skips_outages = alarms_on_absence(query)
+        self._skips_outages = alarms_on_absence(parsed)
         """Whether rule time stands still in an outage. Otherwise, without `at`, the rule's deadlines are postponed."""
         self._outages = Outages()
-        self._rule = rule_of(query, self.limits, context)
-        self.side_messages = SideMessages(query)
+        self._rule = rule_of(parsed, self.limits, context)
+        self.side_messages = SideMessages(parsed)
         self._rule.is_sign_of_life = self.side_messages.is_sign_of_life
-        self._per = query.per if query.per is not None and query.per.parts else None
+        self._per = parsed.per if parsed.per is not None and parsed.per.parts else None
         budget = budget or RuleBudget(self.limits.keys, NEVER)
         self.table = RowTable(self._rule, self.limits, budget, is_keyed=self._per is not None)
         self.rows, self.skips = self.table.rows, self.table.skips
-        self._values = ValueCheck(query, context)
-        self._is_alarm = query.rule in ("when", "silent")
+        self._values = ValueCheck(parsed, context)
+        self._is_alarm = parsed.rule in ("when", "silent")
         self.last_key: Key | None = None
         """The key of the most recent reading; None if that reading has no key."""
         self.buckets: int | None = None
@@ -112,7 +110,7 @@ class RunningRule:
         """Returns whether half of a limit outside the rule's budget is used, such as that on retained results."""
         self._reset()
         self._sweep_us = since_us + self.limits.forget_us
-        for key in query.expected_keys():
+        for key in parsed.expected_keys():
             row = self._rule.new(since_us)
             self._rule.expect(row)
             self.table.keep(key, row)
@@ -122,20 +120,20 @@ class RunningRule:
 
     def _reset(self) -> None:
         self.close()
-        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self.query.text))
+        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self.parsed.text))
 
     def close(self) -> None:
         """Discard the state, and release its share of the memory budget."""
         self.table.close()
-        self._event_time = None if self.query.at is None else EventTime(self.query, self.table)
-        self._forwarded = ForwardedKeys(self.query, self.table)
+        self._event_time = None if self.parsed.at is None else EventTime(self.parsed, self.table)
+        self._forwarded = ForwardedKeys(self.parsed, self.table)
         self.timelines = self._forwarded.timelines
-        self.gateways = Gateways(self.query.late or 0, self.table) if self.query.waits_for_gateways else None
+        self.gateways = Gateways(self.parsed.late or 0, self.table) if self.parsed.waits_for_gateways else None
         self._timers: list[tuple[int, Key]] = []
         """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
         self._waiting: list[tuple[int, str, int, int, RuleInput, Key]] = []
-        """With `ordered` and without `at`: a heap of the readings buffered until the clock reaches them."""
+        """With `ordered` and without `at`: a heap of buffered (time, publisher, instance, sequence, reading, key)."""
         self._long_silent: list[tuple[Key, int]] = []
         """The idle keys that are kept only because they are silent, each with its row's time. The oldest is last."""
 
@@ -166,13 +164,13 @@ class RunningRule:
         if self._is_alarm and CONTENT in attributes and self._skips_message(key, attributes, arrival.time_us):
             return []
         if key is None:
-            needs = key_needs(self.query)
+            needs = key_needs(self.parsed)
             name = unfit_name(needs, attributes)
             problem = "the position is not on the earth" if name is None else value_text(name, attributes)
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
         unusable = self._values.unusable(attributes)
-        # Two keys give way, because the new one may need more memory than an old one.
+        # Two keys are evicted, because the new one may need more memory than an old one.
         results = self._evict_silent(2) if self._long_silent and key not in self.rows else []
         if self._event_time is None:
             results += self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us)
@@ -219,7 +217,7 @@ class RunningRule:
             own_us += self._outages.since(own_us)  # the skew includes outages that came after the reading
         own_us = min(own_us, now_us)
         is_late = own_us < self.clock_us
-        if is_late or not self.query.ordered:
+        if is_late or not self.parsed.ordered:
             return self._apply(key, own_us, arrival, attributes, is_late)
         self._buffer(key, own_us, arrival)
         if self.table.changes is not None:
@@ -243,14 +241,14 @@ class RunningRule:
 
     def time_of(self, arrival: RuleInput) -> int:
         """Return the time by which the rule orders a reading: its timestamp with `at`, else its acceptance time."""
-        if self.query.at is None:
+        if self.parsed.at is None:
             return accepted_us(arrival)
-        return timestamp_us(_attributes.decode(arrival.payload).get(self.query.at)) or 0
+        return timestamp_us(decode_attributes(arrival.payload).get(self.parsed.at)) or 0
 
     def current(self) -> list[RuleResult]:
         """Return results that restate the current state, such as active alarms, with new sequence numbers."""
-        found = (self._results_of(key, self._rule.current(row)) for key, row in self.rows.items())
-        return self._numbered([one for results in found for one in results])
+        by_key = (self._results_of(key, self._rule.current(row)) for key, row in self.rows.items())
+        return self._numbered([one for results in by_key for one in results])
 
     def _results_of(self, key: Key, results: list[RuleResult]) -> list[RuleResult]:
         return self._forwarded.in_rule_time(key, self.table.keyed(key, results), self._skew_us)
@@ -258,7 +256,7 @@ class RunningRule:
     def describe(self, key: Key, now_us: int) -> str:
         """Describe a key's state for a user who asks why the rule emitted nothing. Take `key` from `last_key`."""
         now_us -= self._skew_us
-        buffered = sum(one[5] == key for one in self._waiting)
+        buffered = sum(other == key for *_, other in self._waiting)
         now_us = self._time_of(key, now_us)
         if self._event_time is not None:
             buffered = self._event_time.buffered(key)
@@ -312,7 +310,7 @@ class RunningRule:
         if self.gateways is not None:
             self.gateways.confirm(forwarder, until_us - self._skew_us, is_assumed)
             return []  # `advance` emits the reports, in batches
-        buffered = {one[5] for one in self._waiting}
+        buffered = {key for *_, key in self._waiting}
         results: list[RuleResult] = []
         for key in [key for key in self._forwarded.waiting.get(forwarder, ()) if key not in buffered]:
             delay_us = self.timelines[key].lag_us - self._forwarded.offset_us(key, self._skew_us) if is_assumed else 0
@@ -381,7 +379,7 @@ class RunningRule:
         """
         self._stall_us = None if stalled_us is None else stalled_us - self._skew_us
         self._former_skew_us = self._skew_us
-        period = self.query.within if self.query.rule == "at_most" else self.query.every
+        period = self.parsed.within if self.parsed.rule == "at_most" else self.parsed.every
         if self._event_time is not None or period is None or isinstance(period, ReadingCount):
             self._skew_us += by_us
         elif not isinstance(period, Months):
@@ -398,10 +396,7 @@ class RunningRule:
             self._schedule(key)
 
     def hold(self, until_us: int) -> None:
-        """Pause the clocks of idle keys until `until_us`.
-
-        Backpressure may be delaying their readings.
-        """
+        """Pause the clocks of idle keys until `until_us`, because backpressure may be delaying their readings."""
         if self._event_time is not None:
             self._skew_us += max(until_us - self.due_us, 0)
 
@@ -413,7 +408,7 @@ class RunningRule:
     def _next_waiting(self) -> list[RuleResult]:
         own_us, _, _, _, arrival, key = heappop(self._waiting)
         self._unbuffer(key, arrival)
-        return self._fire(own_us) + self._apply(key, own_us, arrival, _attributes.decode(arrival.payload), False)
+        return self._fire(own_us) + self._apply(key, own_us, arrival, decode_attributes(arrival.payload), False)
 
     def _fire(self, until_us: int, most: int = NEVER) -> list[RuleResult]:
         """Fire the timers of all keys up to the rule time `until_us`, in time order, but at most `most`."""
@@ -506,7 +501,7 @@ class RunningRule:
             if has_timer or (row is not None and not self._rule.is_evictable(row)):
                 continue
             retention_us = 0 if row is None else self._rule.retention_us(row)
-            if row is not None and self.query.silent is not None and self._rule.current(row):
+            if row is not None and self.parsed.silent is not None and self._rule.current(row):
                 if self._per is not None and not idle_us < retention_us < NEVER:
                     self._long_silent.append((key, row.time_us))
                 continue
@@ -559,8 +554,8 @@ class RunningRule:
             at_us = max(self._time_of(key, now_us - self._skew_us), -NEVER if row is None else row.time_us)
             if not rest:
                 gone.add(key)
-                found = [RuleResult("retired", at_us, values={**device, "state": one}) for one in states_of(self.query)]
-                results += self._results_of(key, found)
+                ends = [RuleResult("retired", at_us, values={**device, "state": one}) for one in states_of(self.parsed)]
+                results += self._results_of(key, ends)
                 self._remove(key)
             elif row is not None and (changes := self._rule.retire(row, rest, at_us)) is not None:
                 results += self._results_of(key, changes)
@@ -572,7 +567,7 @@ class RunningRule:
         return self._numbered(results)
 
     def _keys(self) -> dict[Key, None]:
-        return dict.fromkeys(chain(self.rows, self.clocks, (one[5] for one in self._waiting)))
+        return dict.fromkeys(chain(self.rows, self.clocks, (key for *_, key in self._waiting)))
 
     def _discard_buffered(self, gone: Collection[Key]) -> None:
         for _, _, _, _, arrival, key in self._waiting:
@@ -581,7 +576,6 @@ class RunningRule:
         self._waiting = sorted((one for one in self._waiting if one[5] not in gone), key=lambda one: one[:4])
 
     def _remove(self, key: Key) -> None:
-        """Delete a key's row, clock and timer."""
         if key in self.rows:
             self.table.remove(key)
         if self._event_time is not None:
@@ -592,12 +586,12 @@ class RunningRule:
     def _numbered(self, results: list[RuleResult]) -> list[RuleResult]:
         """Number the results, and convert their times from rule time to wall-clock time."""
         skew_us = self._skew_us if self._event_time is None else 0
-        for one in results:
+        for result in results:
             self.emitted += 1
-            one.number = self.emitted
+            result.number = self.emitted
             if skew_us:
-                one.at_us += skew_us
-                one.since_us += skew_us if one.since_us else 0
+                result.at_us += skew_us
+                result.since_us += skew_us if result.since_us else 0
         return results
 
     # Serialisation -------------------------------------------------------------------------------------------------
@@ -607,7 +601,7 @@ class RunningRule:
         *earlier, latest = self._outages.spans or [(0, 0)]
         return SavedRuleState(
             format=FORMAT,
-            query=self.query.text,
+            query=self.parsed.text,
             told=self.emitted,
             clock_us=self.clock_us,
             is_full=self.table.is_full,
@@ -645,9 +639,7 @@ class RunningRule:
         state.clocks = {key: clocks[key] for key in gone if key in clocks}
         state.timelines = {key: self.timelines[key] for key in gone if key in self.timelines}
         state.waiting = [
-            (own_us, one)
-            for own_us, one in self.waiting()
-            if self._key_of(one, _attributes.decode(one.payload)) in gone
+            (own_us, one) for own_us, one in self.waiting() if self._key_of(one, decode_attributes(one.payload)) in gone
         ]
         encoded = msgspec.msgpack.encode(state)
         for key in gone:
@@ -660,50 +652,50 @@ class RunningRule:
         """Load the state from the output of `encoded`. Raises ValueError like `resume`."""
         self.resume(decode_state(state), {})
 
-    def resume(self, found: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:
+    def resume(self, state: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:
         """Load a saved state, replay the inputs logged after it (`steps`), and rebuild the timers.
 
         Raises:
             ValueError: The state belongs to a different rule, or has an unknown format.
         """
-        if not 1 <= found.format <= FORMAT or found.query != self.query.text:
+        if not 1 <= state.format <= FORMAT or state.query != self.parsed.text:
             raise ValueError("the state is of another query or format")
-        self._set_outages(found.outages)
+        self._set_outages(state.outages)
         if steps:
-            rule = rule_of(self.query, RuleLimits(parts=found.parts), self._context)
-            if found.format >= 5:  # the steps of earlier formats took every message for a sign of life
+            rule = rule_of(self.parsed, RuleLimits(parts=state.parts), self._context)
+            if state.format >= 5:  # the steps of earlier formats took every message for a sign of life
                 rule.is_sign_of_life = self._rule.is_sign_of_life
-            replay_steps(rule, self._rule.outages, found, steps)
+            replay_steps(rule, self._rule.outages, state, steps)
         self._reset()
         if self.gateways is not None:
-            self.gateways.closed_us = found.closed_us
-            for name, progress in found.gateways.items():
+            self.gateways.closed_us = state.closed_us
+            for name, progress in state.gateways.items():
                 self.gateways.add(name, progress)
-        self.emitted, self.table.is_full = found.told, found.is_full
-        self._skew_us = self._former_skew_us = found.skew_us
-        keys = dict.fromkeys(found.rows)
-        for key, row in found.rows.items():
+        self.emitted, self.table.is_full = state.told, state.is_full
+        self._skew_us = self._former_skew_us = state.skew_us
+        keys = dict.fromkeys(state.rows)
+        for key, row in state.rows.items():
             row.size = 0
             self.table.keep(key, row)
-        for key in filter(self.rows.__contains__, found.timelines):
-            self._forwarded.put(key, found.timelines[key])
-        for own_us, one in found.waiting:
-            attributes = _attributes.decode(one.payload)
-            own_key = self._key_of(one, attributes)
+        for key in filter(self.rows.__contains__, state.timelines):
+            self._forwarded.put(key, state.timelines[key])
+        for own_us, arrival in state.waiting:
+            attributes = decode_attributes(arrival.payload)
+            own_key = self._key_of(arrival, attributes)
             if own_key is None:  # format 1 buffered readings without a key too
                 if self.table.changes is not None:
-                    self.table.changes.waiting[one] = None
+                    self.table.changes.waiting[arrival] = None
             elif self._event_time is None:
-                self._buffer(own_key, own_us, one)
+                self._buffer(own_key, own_us, arrival)
             else:
                 keys[own_key] = None
-                self._event_time.buffer(own_key, own_us, one, self._values.unusable(attributes) is None)
-        if self._event_time is not None and found.format == 1:
-            self._event_time.resume(self._event_time.inherited_clocks(keys, found.clock_us, self.clock_us))
+                self._event_time.buffer(own_key, own_us, arrival, self._values.unusable(attributes) is None)
+        if self._event_time is not None and state.format == 1:
+            self._event_time.resume(self._event_time.inherited_clocks(keys, state.clock_us, self.clock_us))
         else:
             # The sweep is due at once. Otherwise a rule that is restored every few days would never evict idle keys.
-            self.clock_us = self._sweep_us = found.clock_us
+            self.clock_us = self._sweep_us = state.clock_us
             if self._event_time is not None:
-                self._event_time.resume(found.clocks)
+                self._event_time.resume(state.clocks)
         for key in keys:
             self._schedule(key)

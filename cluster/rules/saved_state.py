@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 import msgspec
 
@@ -13,15 +12,13 @@ from cluster.rules.forwarded import NO_OUTAGES, Timeline
 from cluster.rules.gateways import GatewayProgress
 from cluster.rules.keys import Key
 from cluster.rules.outages import Outages
-from cluster.rules.rows import RuleInput, RuleType
+from cluster.rules.rows import RuleInput, RuleType, decode_attributes
 from cluster.rules.table import AnyRow, RowStep
 
 FORMAT = 5
 """The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
 latest outage, format 3 no timelines, and format 4 no gateways.
 """
-
-_attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 class SavedRuleState(msgspec.Struct, array_like=True):
@@ -70,6 +67,6 @@ def replay_steps(rule: RuleType, outages: Outages, found: SavedRuleState, steps:
                 if arrival is None:
                     rule.fire(row, at_us)
                 else:
-                    rule.take(row, arrival, _attributes.decode(arrival.payload), at_us)
+                    rule.take(row, arrival, decode_attributes(arrival.payload), at_us)
     except RefusedError as error:
         raise ValueError("the steps do not fit their row") from error

@@ -30,11 +30,11 @@ SAMPLED_KEYS = 16
 class SideMessages:
     """The wills and messages on side topics that one subscription asks for."""
 
-    def __init__(self, query: ParsedRule) -> None:
-        keys = key_needs(query)
-        self._needs = {name: kinds for name, kinds in value_needs(query).items() if name not in keys}
-        self._counts_all = query.when is not None and not self._needs and not alarms_on_absence(query)
-        self._timeout_us = query.silent or ((reach_us(query) or FIRST_READING_US) if alarms_on_absence(query) else 0)
+    def __init__(self, parsed: ParsedRule) -> None:
+        keys = key_needs(parsed)
+        self._needs = {name: kinds for name, kinds in value_needs(parsed).items() if name not in keys}
+        self._counts_all = parsed.when is not None and not self._needs and not alarms_on_absence(parsed)
+        self._timeout_us = parsed.silent or ((reach_us(parsed) or FIRST_READING_US) if alarms_on_absence(parsed) else 0)
         self._first_seen_us: dict[Key, int] = {}
         self.set_filter("true")
 
@@ -83,5 +83,5 @@ def _named_kinds(filter: tree.Tree) -> set[str]:
     }
     sides = [side for preset in SIDE_TOPICS.values() for side in preset]
     kinds = {kind for kind, pattern, _ in sides if any(map(re.compile(pattern).search, topics))}
-    kinds |= {str(found.lastgroup) for one in topics if (found := re.search(STANDARD_TOPICS, one))}
+    kinds |= {str(match.lastgroup) for one in topics if (match := re.search(STANDARD_TOPICS, one))}
     return {"online" if kind == "availability" else kind for kind in kinds}

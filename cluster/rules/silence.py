@@ -37,9 +37,9 @@ def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
 class SilenceRule(RuleType):
     """Emits "silent" when a key has sent no reading for the timeout, and "back" on its next reading."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.silent is not None
-        self._silent_us = query.silent
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.silent is not None
+        self._silent_us = parsed.silent
 
     def new(self, at_us: int) -> SilenceRow:
         """Return the initial state for a new key, with its silence timer running."""
@@ -117,9 +117,9 @@ class WatchedRow(SavedRow, array_like=True, tag=12, kw_only=True):
 class WatchedConditionRule(RuleType):
     """Runs an alarm (`when`) and a silence detector (`silent`) on the same keys, independently of each other."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        self.condition = ConditionRule(query, limits, context)
-        self.silence = SilenceRule(query, limits, context)
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        self.condition = ConditionRule(parsed, limits, context)
+        self.silence = SilenceRule(parsed, limits, context)
 
     def new(self, at_us: int) -> WatchedRow:
         row = WatchedRow(time_us=at_us, condition=self.condition.new(at_us), silence=self.silence.new(at_us))

@@ -158,16 +158,16 @@ class TopRow(SavedRow, array_like=True, tag=13):
 class TopRule(RuleType):
     """Emits a "reading" result, with its rank, when a reading enters the top k."""
 
-    def __init__(self, query: ParsedRule, limits: RuleLimits, context: Context) -> None:
-        assert query.top is not None
-        assert query.by is not None
-        assert isinstance(query.within, int | ReadingCount)
-        self._top, self._within, self._limit = query.top, query.within, limits.parts
-        self._named_by = query.distinct or query.latest
-        self._is_latest = query.latest is not None
-        self._has_keys = self._named_by is not None or bool(query.per and query.per.parts)
-        self._sign = -1 if query.descending else 1
-        self._by = RowMemory(limit=limits.parts, context=context).compile(query.by)
+    def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
+        assert parsed.top is not None
+        assert parsed.by is not None
+        assert isinstance(parsed.within, int | ReadingCount)
+        self._top, self._within, self._limit = parsed.top, parsed.within, limits.parts
+        self._named_by = parsed.distinct or parsed.latest
+        self._is_latest = parsed.latest is not None
+        self._has_keys = self._named_by is not None or bool(parsed.per and parsed.per.parts)
+        self._sign = -1 if parsed.descending else 1
+        self._by = RowMemory(limit=limits.parts, context=context).compile(parsed.by)
 
     def new(self, at_us: int) -> TopRow:
         return TopRow(time_us=at_us)

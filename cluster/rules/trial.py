@@ -31,9 +31,9 @@ class Trial:
     """
 
     def __init__(
-        self, query: ParsedRule, since_us: int, limits: RuleLimits, budget: RuleBudget, context: Context
+        self, parsed: ParsedRule, since_us: int, limits: RuleLimits, budget: RuleBudget, context: Context
     ) -> None:
-        self.running_rule = RunningRule(query, since_us, limits, budget, context)
+        self.running_rule = RunningRule(parsed, since_us, limits, budget, context)
         if self.running_rule.gateways is not None:
             self.running_rule.gateways.live_us = NEVER
         self._now_us = since_us
@@ -73,8 +73,8 @@ class Trial:
     def finish(self) -> list[RuleResult]:
         """Return the results that are still due at the end of the recording."""
         running_rule = self.running_rule
-        has_periods = running_rule.query.every is not None
-        if running_rule.query.at is None:
+        has_periods = running_rule.parsed.every is not None
+        if running_rule.parsed.at is None:
             for name in running_rule.gateways.known if running_rule.gateways else ():
                 running_rule.confirm(name, NEVER)
             return running_rule.finish(NEVER // 2 if has_periods else self._now_us)

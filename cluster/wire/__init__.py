@@ -1,19 +1,19 @@
 """Wire formats, and reliable ordered delivery between processes.
 
-frames       the protocol between clients and connection points
-content      the opaque payload and MQTT properties that a publication carries beside its attributes
-split        an MQTT message together with the readings into which it is split
-compression  the compressed Publish frames of a connection
-origin       where a publication that a link has forwarded was first published
-reserved     the attribute names that clients may not publish
-results      how the result of a defined condition is encoded as attributes
-retention    how an uplink learns that a publication is retained or withdrawn
-dead_letters the JSON lines of a dead-letter file
-mqtt_state   the stored packet identifiers and will of a persistent MQTT session
-proxy_header the header in which a load balancer reports a client's address
-codec        encoding, decoding and framing
-lane         the link between two processes, with sequence numbers, acknowledgements and retransmission
-columns      arrays of integers packed into bytes
-rounds       packing the readings of many devices into one run
-sequences    sets of sequence numbers, and per-publisher watermarks for deduplication
+frames        the protocol between clients and connection points
+content       the opaque payload and MQTT properties that a publication carries beside its attributes
+split         an MQTT message together with the readings into which it is split
+compression   the compressed Publish frames of a connection
+origin        where a publication that a link has forwarded was first published
+reserved      the attribute names that clients may not publish
+results       how the result of a defined condition is encoded as attributes
+retention     how an uplink learns that a publication is retained or withdrawn
+dead_letters  the JSON lines of a dead-letter file
+mqtt_state    the stored packet identifiers and will of a persistent MQTT session
+proxy_header  the header in which a load balancer reports a client's address
+codec         encoding, decoding and framing
+lane          the link between two processes, with sequence numbers, acknowledgements and retransmission
+columns       arrays of integers packed into bytes
+rounds        packing the readings of many devices into one run
+sequences     sets of sequence numbers, and per-publisher watermarks for deduplication
 """

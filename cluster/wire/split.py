@@ -29,7 +29,7 @@ READINGS: Final = ""
 _TOPIC: Final = "topic"
 _MAP_16, _EMPTY_NAME, _TEXT_32 = b"\xde", b"\xa0", b"\xdb"
 _SIGNATURE: Final = _MAP_16 + _EMPTY_NAME
-_LINES_AT: Final = 9
+_LINES_AT: Final = 9  # after the map header (3 bytes), the empty name (1) and the string header (5)
 _READING_OVERHEAD_BYTES: Final = 32
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -77,7 +77,7 @@ def _packed(lines: bytes, others: dict[str, str]) -> bytes:
 
 def is_split(publication: bytes) -> bool:
     """Return whether an encoded publication that the broker has built or accepted is a split message."""
-    return publication[:4:3] == _SIGNATURE
+    return publication[:4:3] == _SIGNATURE  # bytes 0 and 3, around the map's 16-bit count
 
 
 def reading_count(message: bytes) -> int:

@@ -102,7 +102,7 @@ def test_a_reading_that_is_retransmitted_after_two_outages_counts_neither(rule, 
     """The connection point is down from 120 to 720 s, and from 730 to 930 s."""
     running_rule = RunningRule(parse_rule(rule), 0)
     for begin_s, end_s in ((120, 720), (730, 930)):
-        restarted = RunningRule(running_rule.query, 0)
+        restarted = RunningRule(running_rule.parsed, 0)
         restarted.restore(running_rule.encoded())
         running_rule = restarted
         running_rule.pause(begin_s * SECOND, end_s * SECOND)
@@ -188,7 +188,7 @@ def test_whatever_a_reading_may_hold_can_be_saved(rule) -> None:
     running_rule = RunningRule(parse_rule(rule), 0)
     for number, (x, k) in enumerate(itertools.product(EXTREMES, repeat=2)):
         running_rule.take(arrival_of(number, 1, {"x": x, "k": k}), {"x": x, "k": k}, SECOND)
-        twin = RunningRule(running_rule.query, 0)
+        twin = RunningRule(running_rule.parsed, 0)
         twin.restore(running_rule.encoded())
         assert twin.size == running_rule.size
 

@@ -39,7 +39,7 @@ def check_present(world: World) -> None:
         strangers = set(machine.parts.client_names._names) - {session.key for session in sessions}
         require(not strangers, f"{peer} knows the names of {len(strangers)} clients that are gone")
         for session in sessions:
-            came = machine.parts.initial_delivery._came(session)
+            came = machine.parts.initial_delivery._last_live(session)
             for number, initial in session.subscriptions.initials.items():
                 require(
                     number in session.subscriptions.held, f"{peer} knows what {session.client_id}'s {number} was given"

@@ -299,7 +299,7 @@ class Listeners:
         rows = (
             row
             for running_rule in rule_subscriptions
-            if running_rule is not None and running_rule.query.rule == "silent"
+            if running_rule is not None and running_rule.parsed.rule == "silent"
             for row in running_rule.rows.values()
         )
         return not all(row.is_silent for row in rows)

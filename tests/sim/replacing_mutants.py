@@ -26,7 +26,7 @@ def versions_not_asked(replace: Replace) -> None:
         self._decide(claim)
 
     replace(Replacing, "_find", find)
-    replace(Replacing, "_hear", lambda *_: None)
+    replace(Replacing, "_observe_version", lambda *_: None)
 
 
 @mutant("a publication is acknowledged before older ones are replaced", seeds=140, scenario="keys")

@@ -286,7 +286,7 @@ class RuleLogs:
     def check(self, *, valid: bool) -> None:
         """Check every log. `valid` means that COUNTING also gets valid publications, unordered with live ones."""
         for running_rule, log in self.all.items():
-            rule = next(rule for rule in RULES if rule.endswith(running_rule.query.text))
+            rule = next(rule for rule in RULES if rule.endswith(running_rule.parsed.text))
             names = [((one.publisher, one.instance), one.sequence) for one, _ in log.taken]
             last: dict[tuple[str, int], int] = {}
             for key, sequence in sorted(names) if valid and rule == COUNTING else names:

@@ -32,7 +32,7 @@ class Freed(msgspec.Struct, frozen=True):
     """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
     connection: int
-    places: int
+    slots: int
     """The number of window slots that become free."""
     size: int
     """The in-flight bytes that become free."""
@@ -79,10 +79,7 @@ class DeliveryProgress:
         self.counted = False
         """Whether `deliveries` has changed since it was last written to disk."""
         self._connection = 0
-        """The number of the session's current connection.
-
-        It is used to ignore window space that was freed for an earlier connection.
-        """
+        """Numbers the connections, so that window space freed for an earlier one is ignored."""
         self._used = self._used_bytes = 0  # window slots that are in flight, or settled but not yet on disk
         self._freed = self._freed_bytes = 0  # these and the next two accumulate the next `Freed`
         self._refused: list[int] = NO_LIST
@@ -259,7 +256,7 @@ class DeliveryProgress:
         """Apply the changes that `gather` returned, now that their batch is on disk."""
         if freed.connection != self._connection:
             return
-        self._used -= freed.places
+        self._used -= freed.slots
         self._used_bytes -= freed.size
         self.is_open = self.is_open or freed.opens
         if freed.refused:

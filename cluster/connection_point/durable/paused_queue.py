@@ -2,12 +2,12 @@
 
 A session may have subscriptions that an earlier application opened and the current one ignores. Their notifications
 would fill the client's window and block all others, so the client *sets aside* these subscriptions. Their matches are
-stored on the shelf as if the client were offline: on disk, within the quota, and without blocking publishers. If the
+stored here as if the client were offline: on disk, within the quota, and without blocking publishers. If the
 application reads a subscription after all, its notifications are appended to the queue.
 
-Shelved notifications are ordered but have no queue position. On disk they are numbered from ASIDE, far above all
+Paused notifications are ordered but have no queue position. On disk they are numbered from ASIDE, far above all
 positions, so that one table holds both kinds. A notification that also matches other subscriptions is both in the queue
-and on the shelf, with the respective subscription numbers.
+and here, with the respective subscription numbers.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from cluster.wire import columns
 class PausedQueue:
     """The notifications that one durable session stores for its paused (set aside) subscriptions."""
 
-    def __init__(self, session: int, share: SessionUsage, config: Durable) -> None:
+    def __init__(self, session: int, usage: SessionUsage, config: Durable) -> None:
         self._session = session
-        self._share = share
+        self._usage = usage
         self._config = config
         self.numbers: set[int] = set()
         """The numbers of the subscriptions that the client has paused (set aside)."""
@@ -58,8 +58,8 @@ class PausedQueue:
         aside = [number for number in known if number in self.numbers]
         if not aside:
             return numbers, b""
-        read = [number for number in known if number not in self.numbers]
-        return columns.pack(columns.UINT32, read), columns.pack(columns.UINT32, aside)
+        active = [number for number in known if number not in self.numbers]
+        return columns.pack(columns.UINT32, active), columns.pack(columns.UINT32, aside)
 
     def add(self, numbers: Iterable[int]) -> None:
         self._drop_closed()
@@ -67,25 +67,25 @@ class PausedQueue:
 
     def put(self, entry: OwedNotification, numbers: bytes, *, again: bool = False) -> None:
         """Append a notification for these subscriptions. `again` is True if the client may have received it."""
-        place = self._next
+        index = self._next
         self._next += 1
-        own = replace(entry, position=place, numbers=numbers, blocks=False)
+        copy = replace(entry, position=index, numbers=numbers, blocks=False)
         if again:
-            self.again.add(place)
-        self._fresh.append(place)
-        self._add(own)
+            self.again.add(index)
+        self._fresh.append(index)
+        self._add(copy)
 
     def _add(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
         self.bytes += entry.size
-        self._share.add(entry.size)
+        self._usage.add(entry.size)
 
-    def _remove(self, place: int) -> OwedNotification:
-        entry = self.entries.pop(place)
-        self.again.discard(place)
+    def _remove(self, index: int) -> OwedNotification:
+        entry = self.entries.pop(index)
+        self.again.discard(index)
         self.bytes -= entry.size
-        self._share.add(-entry.size)
-        self._gone = max(self._gone, place if not self.entries else next(iter(self.entries)) - 1)
+        self._usage.add(-entry.size)
+        self._gone = max(self._gone, index if not self.entries else next(iter(self.entries)) - 1)
         return entry
 
     def trim(self, messages: int, size: int, removed: Callable[[OwedNotification], None]) -> None:
@@ -99,9 +99,9 @@ class PausedQueue:
         while self.entries and (
             len(self.entries) + messages > config.queue_messages
             or self.bytes + size > config.queue_bytes
-            or not self._share.fits(0, config.total_bytes)
+            or not self._usage.fits(0, config.total_bytes)
         ):
-            if self._share.held <= self._share.carried:
+            if self._usage.held <= self._usage.carried:
                 return
             if self._closed:
                 self._drop_closed()
@@ -131,19 +131,16 @@ class PausedQueue:
             self._without(closed)
 
     def _without(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes, bool]]:
-        """Remove and return the notifications stored for these subscriptions.
-
-        The result has the same form as that of `take_out`.
-        """
+        """Remove and return the notifications stored for these subscriptions, like `take_out`."""
         out = []
         waiting = [(entry, entry.position in self.again) for entry in self.entries.values()]
         for entry, again in waiting:
             self._remove(entry.position)
             known = columns.unpack(columns.UINT32, entry.numbers)
-            own = [number for number in known if number in wanted]
+            matching = [number for number in known if number in wanted]
             rest = [number for number in known if number not in wanted]
-            if own:
-                out.append((entry, columns.pack(columns.UINT32, own), again))
+            if matching:
+                out.append((entry, columns.pack(columns.UINT32, matching), again))
             if rest:
                 self.put(entry, columns.pack(columns.UINT32, rest), again=again)
         return out
@@ -156,12 +153,12 @@ class PausedQueue:
         if self._gone:
             writes.append(DiscardAside(self._session, self._gone))
             self._gone = 0
-        fresh, self._fresh = [place for place in self._fresh if place in self.entries], []
+        fresh, self._fresh = [index for index in self._fresh if index in self.entries], []
         begin = 0
         for end in range(1, len(fresh) + 1):
             if end < len(fresh) and fresh[end] == fresh[end - 1] + 1:
                 continue
-            segment = [self.entries[place].to_store(again=place in self.again) for place in fresh[begin:end]]
+            segment = [self.entries[index].to_store(again=index in self.again) for index in fresh[begin:end]]
             writes.append(Append(self._session, fresh[begin], fresh[end - 1], msgspec.msgpack.encode(segment)))
             begin = end
         return writes
@@ -170,15 +167,15 @@ class PausedQueue:
         """Restore the paused subscriptions from disk. Each segment is (first entry number, notifications)."""
         self.numbers = set(numbers)
         for first, entries in segments:
-            for place, one in enumerate(entries, first):
-                self._add(OwedNotification.stored(place, one))
+            for index, one in enumerate(entries, first):
+                self._add(OwedNotification.stored(index, one))
                 if one.again:
-                    self.again.add(place)
-                self._next = place + 1
+                    self.again.add(index)
+                self._next = index + 1
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
-        self._share.add(-self.bytes)
+        self._usage.add(-self.bytes)
         self.bytes = 0
         self.entries.clear()
         self.again.clear()

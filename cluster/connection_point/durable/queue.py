@@ -2,7 +2,7 @@
 
 It also tracks which positions are *settled*, meaning acknowledged or removed.
 
-Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's retained messages
+Positions are assigned in order. Each is unsettled, settled, or reserved for retained messages
 (`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
 """
 
@@ -90,13 +90,13 @@ class SessionUsage:
 
 class UnsettledQueue:
     __slots__ = (
-        "_config", "_count", "_ends", "_fresh", "_number", "_share", "bytes", "discarded", "entries", "next", "settled",
+        "_config", "_count", "_ends", "_fresh", "_number", "_usage", "bytes", "discarded", "entries", "next", "settled",
         "stored", "unstored",
     )  # fmt: skip
 
-    def __init__(self, number: int, share: SessionUsage, config: Durable) -> None:
+    def __init__(self, number: int, usage: SessionUsage, config: Durable) -> None:
         self._number = number
-        self._share = share
+        self._usage = usage
         self._config = config
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         """The notifications in ascending position order."""
@@ -136,7 +136,7 @@ class UnsettledQueue:
         size = entry.size
         self._append(entry, size)
         self.bytes += size
-        self._share.add(size)
+        self._usage.add(size)
         if not stored:
             self._fresh = self._fresh or []
             self._fresh.append(entry)
@@ -164,7 +164,7 @@ class UnsettledQueue:
         if not self.entries:
             self.entries.clear()  # frees the hash table
         self.bytes -= size
-        self._share.add(-size)
+        self._usage.add(-size)
         self.settled.add(position)
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
@@ -172,11 +172,11 @@ class UnsettledQueue:
         gained = len(entry.numbers) - len(numbers)
         entry.numbers = numbers
         self.bytes -= gained
-        self._share.add(-gained)
+        self._usage.add(-gained)
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
-        self._share.add(-self.bytes)
+        self._usage.add(-self.bytes)
         self.bytes = 0
         self.entries.clear()
 
@@ -186,10 +186,10 @@ class UnsettledQueue:
     def over(self) -> bool:
         """Whether the session's quota, or the limit for all sessions together, is exceeded."""
         config = self._config
-        return self._share.held > self._share.carried and (
+        return self._usage.held > self._usage.carried and (
             len(self.entries) > config.queue_messages
             or self.bytes > config.queue_bytes
-            or not self._share.fits(0, config.total_bytes)
+            or not self._usage.fits(0, config.total_bytes)
         )
 
     @property
@@ -199,7 +199,7 @@ class UnsettledQueue:
         return (
             2 * len(self.entries) < config.queue_messages
             and 2 * self.bytes < config.queue_bytes
-            and self._share.fits(1, config.total_bytes)
+            and self._usage.fits(1, config.total_bytes)
         )
 
     @property

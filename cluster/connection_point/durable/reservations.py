@@ -34,7 +34,7 @@ AHEAD = 512
 This applies only while the client is connected.
 """
 
-Placed = tuple[int, int, int, Key | None]
+SavedRange = tuple[int, int, int, Key | None]
 """A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
 Given = tuple[int, str, int, list[int]]
 """Identifies queued retained messages, so that they are not delivered again if they also arrive live.
@@ -44,7 +44,7 @@ The fields are (subscription number, publisher, instance, sequences).
 
 
 @dataclass(slots=True)
-class ReservedPlace:
+class ReservedRange:
     """The queue positions reserved for one subscription's retained messages. `next` to `last` are unused."""
 
     initial: Initial
@@ -55,7 +55,7 @@ class ReservedPlace:
 class Reservations:
     """The ranges of positions that one session's queue reserves for new subscriptions' retained messages."""
 
-    __slots__ = ("_places", "_progress", "_queue", "_settlement", "closed", "initials", "serving")
+    __slots__ = ("_progress", "_queue", "_ranges", "_settlement", "closed", "initials", "serving")
 
     def __init__(self, queue: UnsettledQueue, progress: DeliveryProgress, settlement: Settlement) -> None:
         self._queue = queue
@@ -70,33 +70,33 @@ class Reservations:
         """
         self.closed: list[int] = NO_LIST
         """The last position of each reserved range that has been closed in memory but not yet on disk."""
-        self._places: dict[int, ReservedPlace] = NO_DICT
+        self._ranges: dict[int, ReservedRange] = NO_DICT
         """The reserved position ranges that are still being filled, by subscription number, in position order."""
 
     def __contains__(self, number: int) -> bool:
-        return number in self._places
+        return number in self._ranges
 
     @property
-    def first(self) -> tuple[int, ReservedPlace] | None:
+    def first(self) -> tuple[int, ReservedRange] | None:
         """The earliest reserved position range that is still being filled, with its subscription number."""
-        return next(iter(self._places.items()), None)
+        return next(iter(self._ranges.items()), None)
 
     @property
     def free(self) -> int | None:
         """The first unused queue position that is reserved for retained messages; None without a reservation."""
-        return next(iter(self._places.values())).next if self._places else None
+        return next(iter(self._ranges.values())).next if self._ranges else None
 
     @property
     def end(self) -> int:
         """The last queue position that may be sent now. Later ones wait behind retained messages."""
-        end = next(iter(self._places.values())).last if self._places else self._queue.next
+        end = next(iter(self._ranges.values())).last if self._ranges else self._queue.next
         return min(end, *self.closed) if self.closed else end
 
     def open(self, number: int, initial: Initial) -> None:
-        assert number not in self._places, f"subscription {number} is served already"
+        assert number not in self._ranges, f"subscription {number} is served already"
         first = self._queue.reserve(RESERVED)
-        self._places = self._places or {}
-        self._places[number] = ReservedPlace(initial, first, first + RESERVED - 1)
+        self._ranges = self._ranges or {}
+        self._ranges[number] = ReservedRange(initial, first, first + RESERVED - 1)
         self.serving[number] = self.initials[number] = initial
         self._settlement.changed()
 
@@ -117,16 +117,18 @@ class Reservations:
     def fill(self, number: int, publications: Iterable[RetainedPublication]) -> None:
         """Queue retained messages at the positions reserved for the subscription."""
         last_queued = next(reversed(self._queue.entries), 0)
-        place = self._places[number]
-        own = columns.pack(columns.UINT32, [number])
-        blocks = self._settlement.blocks(own)
+        reserved = self._ranges[number]
+        numbers = columns.pack(columns.UINT32, [number])
+        blocks = self._settlement.blocks(numbers)
         positions = []
         for one in publications:
-            assert place.next <= place.last, f"subscription {number} is given more than {RESERVED}"
+            assert reserved.next <= reserved.last, f"subscription {number} is given more than {RESERVED}"
             run = (one.publisher, one.instance, one.time_us)
-            self._queue.add(OwedNotification(place.next, run, one.sequence, own, one.payload, blocks, given=True))
-            positions.append(place.next)
-            place.next += 1
+            self._queue.add(
+                OwedNotification(reserved.next, run, one.sequence, numbers, one.payload, blocks, given=True)
+            )
+            positions.append(reserved.next)
+            reserved.next += 1
         self._queue.add_unstored(positions)
         self._settlement.changed()
         if positions and positions[0] < last_queued:
@@ -139,22 +141,24 @@ class Reservations:
 
     def close(self, number: int) -> None:
         """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""
-        place = self._places.pop(number)
+        reserved = self._ranges.pop(number)
         del self.serving[number]
-        if not self._places:
-            self._places = NO_DICT
+        if not self._ranges:
+            self._ranges = NO_DICT
             self.serving.clear()  # frees the hash table; the session shares this dictionary
         self.closed = self.closed or []
-        self.closed.append(place.last)
-        if place.next <= place.last:
-            self._queue.settled.add_all(place.next, place.last)
+        self.closed.append(reserved.last)
+        if reserved.next <= reserved.last:
+            self._queue.settled.add_all(reserved.next, reserved.last)
         self._settlement.changed()
 
     # Persistence ------------------------------------------------------------------------------------------------------
 
-    def placed(self) -> list[Placed]:
+    def saved_ranges(self) -> list[SavedRange]:
         """Return the reserved position ranges that are still being filled, in the form that `resume` restores."""
-        return [(number, place.next, place.last, place.initial.upto) for number, place in self._places.items()]
+        return [
+            (number, reserved.next, reserved.last, reserved.initial.upto) for number, reserved in self._ranges.items()
+        ]
 
     def given(self) -> list[Given]:
         """Return the queued retained messages that may also arrive live, in the form that `resume` restores."""
@@ -164,24 +168,26 @@ class Reservations:
         """Record that the closing of these reserved ranges, given by their last positions, is on disk."""
         self.closed = [last for last in self.closed if last not in closed] or NO_LIST
 
-    def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> None:
+    def resume(
+        self, saved_ranges: list[SavedRange], given: list[Given], subscriptions: dict[int, HeldSubscription]
+    ) -> None:
         """Restore the reservations after a restart or migration, and close those whose subscription is gone."""
         closed = []
-        for number, following, last, upto in placed:
+        for number, next_position, last, upto in saved_ranges:
             held = subscriptions.get(number)
             initial = self.serving[number] = Initial(number, b"" if held is None else held.normal_form)
             initial.upto = upto
-            self._places = self._places or {}
-            self._places[number] = ReservedPlace(initial, following, last)
+            self._ranges = self._ranges or {}
+            self._ranges[number] = ReservedRange(initial, next_position, last)
             if held is None:
                 closed.append(number)
                 continue
             self.initials[number] = initial
-            own = columns.pack(columns.UINT32, [number])
+            numbers = columns.pack(columns.UINT32, [number])
             for entry in self._queue.entries.values():
                 if entry.facts is not None:
                     continue  # a rule saves its live readings with its own state
-                if entry.position > last and own in columns.cut(entry.numbers, [4] * (len(entry.numbers) // 4)):
+                if entry.position > last and numbers in columns.cut(entry.numbers, [4] * (len(entry.numbers) // 4)):
                     initial.came_live(entry.run[:2], entry.sequence)
         for number in closed:
             self.close(number)
@@ -194,9 +200,9 @@ class Reservations:
                 resumed.end()
             resumed.resume(one[1:] for one in given if one[0] == number)
 
-    def free_stretches(self) -> list[tuple[int, int]]:
+    def unused_ranges(self) -> list[tuple[int, int]]:
         """Return the ranges of reserved positions that are still unused."""
-        return [(place.next, place.last) for place in self._places.values() if place.next <= place.last]
+        return [(reserved.next, reserved.last) for reserved in self._ranges.values() if reserved.next <= reserved.last]
 
     def check(self) -> None:
-        assert list(self.serving) == list(self._places)
+        assert list(self.serving) == list(self._ranges)

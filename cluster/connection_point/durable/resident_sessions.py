@@ -76,9 +76,7 @@ class ResidentSessions:
         return list(self._arriving.values())
 
     def arrive(self, number: int, client_id: str) -> DurableSession:
-        """Create the local copy of a session that is moving here. The session limit is ignored, so that none is
-        lost.
-        """
+        """Create the local copy of a session that is moving here. It may exceed the limit, or it would be lost."""
         assert client_id not in self._arriving, f"{client_id} arrives already"
         session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
         self._arriving[client_id] = session

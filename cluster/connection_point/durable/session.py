@@ -341,7 +341,7 @@ class DurableSession(SessionQueue):
             kept: Unsettled positions that the client has already passed to its application. They stay in the queue.
         """
         wanted = {number for number in numbers if number in self.subscriptions}
-        assert not wanted & self.reservations.serving.keys(), "what is valid comes in its place in the queue"
+        assert not wanted & self.reservations.serving.keys(), "a subscription with a reservation cannot be paused"
         moved = self.enable_pausing().set_aside(wanted, kept) if wanted or self.paused.numbers else 0
         self.save()
         self._trim()
@@ -495,7 +495,7 @@ class DurableSession(SessionQueue):
             queue.settled.pairs(),
             self.progress.window,
             self.losses.unreported,
-            reservations.placed() if reservations.serving else [],
+            reservations.saved_ranges() if reservations.serving else [],
             reservations.given() if reservations.initials else [],
             self.name,
             self.arriving,
@@ -537,7 +537,7 @@ class DurableSession(SessionQueue):
         upto = self.upto
         known = [(position, position) for position in queue.entries]
         known += [(max(first, upto + 1), last) for first, last in queue.settled.pairs() if last > upto]
-        known += reservations.free_stretches()
+        known += reservations.unused_ranges()
         following = upto + 1
         for first, last in sorted(known):
             assert first == following, f"positions from {following} to {first - 1} are lost, or {first} is there twice"

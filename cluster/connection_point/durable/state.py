@@ -6,7 +6,7 @@ import msgspec
 
 from cluster.connection_point.durable.losses import Unreported
 from cluster.connection_point.durable.recent_publishers import digest_of
-from cluster.connection_point.durable.reservations import Given, Placed
+from cluster.connection_point.durable.reservations import Given, SavedRange
 from cluster.wire.mqtt_state import MqttState
 
 
@@ -28,7 +28,7 @@ class SavedState(msgspec.Struct, array_like=True):
     window: int
     unreported: Unreported
     """The dropped notifications that were not reported to the client yet."""
-    places: list[Placed] = []
+    places: list[SavedRange] = []
     """The ranges of queue positions reserved for new subscriptions' retained messages, in order."""
     given: list[Given] = []
     """The queued retained messages that may also arrive as live matches."""

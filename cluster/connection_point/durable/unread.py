@@ -1,8 +1,4 @@
-"""Moves the notifications of paused subscriptions out of a durable session's queue, and back when they resume.
-
-When the client sets a subscription aside, its notifications move from the queue to the shelf. When the client reads the
-subscription again, they are appended to the queue.
-"""
+"""Moves the notifications of paused subscriptions out of a durable session's queue, and back on resuming."""
 
 from __future__ import annotations
 
@@ -24,13 +20,13 @@ class UnreadSubscriptions:
 
     def __init__(
         self,
-        shelf: PausedQueue,
+        paused: PausedQueue,
         queue: UnsettledQueue,
         progress: DeliveryProgress,
         settlement: Settlement,
         losses: Losses,
     ) -> None:
-        self._shelf = shelf
+        self._paused = paused
         self._queue = queue
         self._progress = progress
         self._settlement = settlement
@@ -40,25 +36,25 @@ class UnreadSubscriptions:
 
     def set_aside(self, wanted: set[int], kept: Collection[int]) -> int:
         """Pause the `wanted` subscriptions and resume all others; see `DurableSession.set_aside`."""
-        moved = self._take_back(self._shelf.numbers - wanted)
-        newly = wanted - self._shelf.numbers
-        if newly:
+        moved = self._take_back(self._paused.numbers - wanted)
+        newly_paused = wanted - self._paused.numbers
+        if newly_paused:
             self.has_set_aside = True
-            self._shelf.add(newly)
+            self._paused.add(newly_paused)
             for entry in list(self._queue.entries.values()):
-                read, aside = self._shelf.split(entry.numbers)
+                active, aside = self._paused.split(entry.numbers)
                 if aside and entry.position not in kept:
-                    self._shelf.put(entry, aside, again=self._progress.had(entry.position))
-                    self._settlement.narrow(entry, read)
+                    self._paused.put(entry, aside, again=self._progress.had(entry.position))
+                    self._settlement.narrow(entry, active)
                     moved += 1
         return moved
 
     def trim_for_merge(self) -> None:
         """Drop the oldest notifications of paused subscriptions, so that resuming them cannot exceed the quota."""
-        self._shelf.trim(len(self._queue), self._queue.bytes, self._lose)
+        self._paused.trim(len(self._queue), self._queue.bytes, self._lose)
 
     def trim(self) -> None:
-        self._shelf.trim(0, 0, self._lose)
+        self._paused.trim(0, 0, self._lose)
 
     def _lose(self, entry: OwedNotification) -> None:
         self._losses.removed(entry, QUOTA, sent=False)
@@ -67,7 +63,7 @@ class UnreadSubscriptions:
         """Move the notifications of these paused subscriptions back to the queue, and return their number."""
         if not numbers:
             return 0
-        back = self._shelf.take_out(numbers)
+        back = self._paused.take_out(numbers)
         for one, own, again in back:
             entry = self._queue.push(replace(one, numbers=own, blocks=self._settlement.blocks(own)))
             self._progress.growing().append(entry.position)
@@ -82,15 +78,12 @@ class UnreadSubscriptions:
         """
         if not self.has_set_aside:
             return
-        known: set[tuple[object, ...]] = set()
-        for entry in reversed([*self._queue.entries.values(), *self._shelf.entries.values()]):
+        seen: set[tuple[object, ...]] = set()
+        for entry in reversed([*self._queue.entries.values(), *self._paused.entries.values()]):
             numbers = columns.unpack(columns.UINT32, entry.numbers)
-            result = entry.facts and (
-                entry.facts.number,
-                entry.facts.at_us,
-            )  # one reading can yield several results
+            result = entry.facts and (entry.facts.number, entry.facts.at_us)  # one reading can yield several results
             own = [(entry.run[0], entry.run[1], entry.sequence, number, result) for number in numbers]
-            rest = [number for number, one in zip(numbers, own, strict=True) if one not in known]
-            known.update(own)
+            rest = [number for number, one in zip(numbers, own, strict=True) if one not in seen]
+            seen.update(own)
             if len(rest) < len(numbers) and entry.position < ASIDE:
                 self._settlement.narrow(entry, columns.pack(columns.UINT32, rest))

@@ -106,7 +106,7 @@ def _subscriber(
             "permission": None if session.permission.unrestricted_receive else session.permission.receives,
             "dropped_lately": recent.drops(session.key, number),
         }
-        if number in session.rule_subscriptions and (query := session.rule_subscriptions[number].query) is not None:
+        if number in session.rule_subscriptions and (query := session.rule_subscriptions[number].parsed) is not None:
             subscription["rule"] = query.text
         names = names_in(f"{session.spelling(number)} {subscription.get('rule', '')}")
         if names:

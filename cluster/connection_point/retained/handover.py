@@ -103,17 +103,17 @@ class RetainedHandover:
         assert handover is not None, "nobody leaves"
         handover.chunk = list(islice(self._store.entries(self._store.keys_after(handover.after), self.now_ms), PIECE))
         size = 0
-        for place, (_, kept) in enumerate(handover.chunk):
-            size += len(kept.payload)
-            if size > PIECE_BYTES and place:
-                del handover.chunk[place:]
+        for index, (_, entry) in enumerate(handover.chunk):
+            size += len(entry.payload)
+            if size > PIECE_BYTES and index:
+                del handover.chunk[index:]
                 break
         if not handover.chunk:
             self._left = True
             self.progress = None
             return
         handover.query = self._peers.new_number()
-        publications = [outward(key, kept, self.now_ms) for key, kept in handover.chunk]
+        publications = [outward(key, entry, self.now_ms) for key, entry in handover.chunk]
         self._replacing.has_handed_over = True
         self._peers.send_all([handover.receiver], TakeRetained(handover.query, publications))
 

@@ -121,9 +121,9 @@ class RecentValues:
         by_key = self._by_key
         while by_key and next(iter(by_key.values()))[-1] <= settled:
             by_key.popitem(last=False)
-        for place, key in enumerate(keys):
+        for index, key in enumerate(keys):
             if key:
-                by_key.setdefault(key, []).extend(range(first + place * readings, first + (place + 1) * readings))
+                by_key.setdefault(key, []).extend(range(first + index * readings, first + (index + 1) * readings))
                 by_key.move_to_end(key)
         older = {}
         for sequences in map(by_key.__getitem__, set(keys) - {""}):

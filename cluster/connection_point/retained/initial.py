@@ -22,7 +22,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any
 
 import msgspec
 import numpy as np
@@ -158,7 +157,7 @@ class Initial:
             string_bytes: The limit for an attribute of such a reading.
         """
         chosen: list[RetainedPublication] = []
-        passed: list[RetainedPublication] = []
+        skipped: list[RetainedPublication] = []
         parts = self.parts.values()
         while len(chosen) < most and most_bytes > 0:
             heads = [part.buffer[0] for part in parts if part.buffer]
@@ -192,7 +191,7 @@ class Initial:
                 if contested:
                     self._newest[first.key] = first.version
             if self._arrives_live(key):
-                passed.append(first)
+                skipped.append(first)
                 continue
             if wanted is not None and not wanted(first):
                 continue
@@ -202,7 +201,7 @@ class Initial:
                 self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1), first.older)
             chosen.append(first)
             most_bytes -= len(first.payload) + len(first.publisher) + 24
-        return chosen, passed
+        return chosen, skipped
 
     def _separate(self, key: Key, string_bytes: int) -> None:
         """Replace the split message at the head of the buffers by those of its matching readings that are still due."""
@@ -257,17 +256,14 @@ class Initial:
             self._live_from.setdefault(origin, sequence)
         return True
 
-    def prune(self, came: Any) -> bool:
+    def prune(self, last_live: Callable[[Origin], int]) -> bool:
         """Stop tracking the retained messages that can no longer arrive live; return whether any remain.
 
-        Call this only after initial delivery has finished.
-
-        Args:
-            came: A function that returns the last sequence received live from an origin.
+        Call this only after initial delivery has finished. `last_live` returns an origin's last live sequence.
         """
         self._ended = True
         for origin in list(self._given):
-            last = came(origin)
+            last = last_live(origin)
             left = {sequence for sequence in self._given[origin] if sequence > last}
             if left:
                 self._given[origin] = left
@@ -287,14 +283,14 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
     matches = columns.unpack(columns.UINT32, chunk.matches)
     numbers = columns.unpack(columns.UINT32, chunk.numbers)
     kept = [True] * len(numbers)
-    place = 0
+    offset = 0
     for run, sequence, count in zip(runs, sequences, matches, strict=True):
         origin = chunk.runs[run][:2]
-        for hit in range(place, place + count):
+        for hit in range(offset, offset + count):
             initial = initials.get(numbers[hit])
             if initial is not None and not initial.admits(origin, sequence):
                 kept[hit] = False
-        place += count
+        offset += count
     return chunk if all(kept) else chunk.with_hits(np.array(kept))
 
 

@@ -1,4 +1,4 @@
-"""Delivers the retained (valid) publications to new subscriptions that request them.
+"""Delivers the retained publications to new subscriptions that request them.
 
 The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
 session they go into its queue, which preserves that order even while the client is offline.
@@ -31,7 +31,7 @@ from cluster.wire.sequences import Watermarks
 SERVED_AT_ONCE = 32
 """Maximum subscriptions per session that fetch retained messages at once. Each may buffer a page per peer."""
 
-FORGETTING_MS = 20_000
+PRUNING_MS = 20_000
 """The period in which every session's record of delivered retained messages is pruned once."""
 
 
@@ -56,12 +56,12 @@ class InitialDelivery:
         self._out = out
         self._counters = counters
         self._watermarks = watermarks
-        self._sweep = Sweep(self._table.sessions, FORGETTING_MS)
+        self._sweep = Sweep(self._table.sessions, PRUNING_MS)
         self._journal = journal
         self._retained = retained
         self._rule_runner = rule_runner
 
-    def look_about(self) -> None:
+    def update_peers(self) -> None:
         """Set the connection points to search for retained messages: those in the current or next cluster view."""
         slots: set[int] = set()
         for view in (self._membership.view, self._membership.next):
@@ -95,7 +95,7 @@ class InitialDelivery:
                 return
             self._retained.searches.ask_more(number, initial)
             while not initial.waits and (credit := session.outbox.flight.credit):
-                if self._give_some(session, initial, credit):
+                if self._write_some(session, initial, credit):
                     self._retained.searches.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
                     if not initial.prune(self._watermarks.upto):
@@ -103,22 +103,22 @@ class InitialDelivery:
                     break
                 self._retained.searches.ask_more(number, initial)
 
-    def _give_some(self, session: Session, initial: Initial, credit: int) -> bool:
+    def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
-        given, passed = self._take(session, initial, min(credit, PIECE))
-        self._note_settled((*given, *passed))
+        batch, skipped = self._take(session, initial, min(credit, PIECE))
+        self._note_settled((*batch, *skipped))
         if session.guard is not None:
-            given = session.guard.admitted_retained(given)
-        given = addressed_retained(session, initial.number, given)
+            batch = session.guard.admitted_retained(batch)
+        batch = addressed_retained(session, initial.number, batch)
         over = initial.over
         if initial.number in session.rule_subscriptions:
-            self._rule_runner.take_retained(session, initial.number, given, last=over)
-            given = []
-        if given or over:
-            self._out.write(session, frame_of(initial.number, given, last=over))
-        if given:
-            self._counters["valid_given"] += len(given)
-            session.outbox.flight.add(len(given), sum([len(one.payload) + 28 for one in given]))
+            self._rule_runner.take_retained(session, initial.number, batch, last=over)
+            batch = []
+        if batch or over:
+            self._out.write(session, frame_of(initial.number, batch, last=over))
+        if batch:
+            self._counters["valid_given"] += len(batch)
+            session.outbox.flight.add(len(batch), sum([len(one.payload) + 28 for one in batch]))
         return over
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
@@ -136,30 +136,30 @@ class InitialDelivery:
                 durable.reservations.close(initial.number)
                 if initial.number in session.rule_subscriptions:
                     self._rule_runner.take_retained(session, initial.number, [], last=True)
-                if not initial.prune(self._came(session)):
+                if not initial.prune(self._last_live(session)):
                     _end(session, initial.number)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained messages; return whether the subscription now has all of them."""
         while not initial.over and durable.reservations.has_space(initial.number):
-            given, passed = self._take(session, initial, PIECE)
-            if not given and not passed:
+            batch, skipped = self._take(session, initial, PIECE)
+            if not batch and not skipped:
                 break
-            for key in self._note_settled((*given, *passed)):
+            for key in self._note_settled((*batch, *skipped)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(SaveWatermark(*key, self._watermarks.upto(key)))
-            deduplication.received_from(durable, (one.publisher for one in (*given, *passed) if not one.is_final))
-            for one in (*given, *passed):
+            deduplication.received_from(durable, (one.publisher for one in (*batch, *skipped) if not one.is_final))
+            for one in (*batch, *skipped):
                 if one.settled and not one.is_final:
                     deduplication.mark(durable, (one.publisher, one.instance), one.sequence)
-            given = addressed_retained(session, initial.number, given)
+            batch = addressed_retained(session, initial.number, batch)
             if session.guard is not None:
-                given = session.guard.admitted_retained(given)
+                batch = session.guard.admitted_retained(batch)
             if initial.number in session.rule_subscriptions:
-                self._rule_runner.take_retained(session, initial.number, given, last=False)
-                given = []
-            durable.reservations.fill(initial.number, given)
-            self._counters["valid_given"] += len(given)
+                self._rule_runner.take_retained(session, initial.number, batch, last=False)
+                batch = []
+            durable.reservations.fill(initial.number, batch)
+            self._counters["valid_given"] += len(batch)
         return initial.over
 
     def _take(
@@ -169,10 +169,8 @@ class InitialDelivery:
             is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.rule_subscriptions
             return is_plain and session.permission.admits(message)
 
-        limits = self._limits
-        return initial.take(
-            most, limits.frame_bytes // 2, _wanted(session, initial), takes_original, limits.string_bytes
-        )
+        limits, wanted = self._limits, _wanted(session, initial)
+        return initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
 
     def _note_settled(self, publications: tuple[RetainedPublication, ...]) -> dict[tuple[str, int], None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
@@ -186,7 +184,7 @@ class InitialDelivery:
                 origins[one.publisher, one.instance] = None
         return origins
 
-    def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
+    def _last_live(self, session: Session) -> Callable[[tuple[str, int]], int]:
         """Return a lookup from (publisher, instance) to the last sequence number seen live for this session."""
         marks = session.queue.marks
         return self._watermarks.upto if marks is None else marks.upto
@@ -198,7 +196,7 @@ class InitialDelivery:
         """
         for session in self._sweep.batch(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
-                if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
+                if number not in session.subscriptions.serving and not initial.prune(self._last_live(session)):
                     _end(session, number)
 
     def forget(self, session: Session, number: int) -> None:
@@ -233,8 +231,6 @@ def _being_served(session: Session) -> Iterator[Initial]:
 def _wanted(session: Session, initial: Initial) -> Callable[[RetainedPublication], bool] | None:
     """Return a predicate that rechecks search results against the client's `$name` values; None if not needed."""
     filters = session.context_filters
-    return (
-        None
-        if filters is None or initial.number not in filters.by_number
-        else partial(filters.takes_retained, initial.number)
-    )
+    if filters is None or initial.number not in filters.by_number:
+        return None
+    return partial(filters.takes_retained, initial.number)

@@ -49,13 +49,10 @@ from cluster.connection_point.retained.store import Key, RetainedStore
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
-"""The number of low bits in a retained message's version that identify the connection point.
-
-The higher bits are a counter.
-"""
+"""A version is a counter, followed by this many bits for the slot of the connection point."""
 CLAIMED_AT_ONCE = 256
 POLL_MS = 1_000
-ASKED_AGAIN = 3
+RETRIES_MAX = 3
 """The maximum number of retries when a retained message changes while it is being replaced."""
 NOBODY: Key = ("", 0, 0)
 """The placeholder publication id used when a key's retained message is withdrawn rather than replaced."""
@@ -91,18 +88,12 @@ class KeyClaim:
     writing: int = 0
     """The number of disk writes that must finish before the peers are asked to delete older versions."""
     is_late: bool = False
-    """Whether another connection point replaced one of the retained messages during this attempt.
-
-    Permissions must then be checked again.
-    """
-    again: int = 0
+    """Whether a peer has replaced one of the publications meanwhile, so that permissions must be checked again."""
+    retries: int = 0
     contested: set[str] = field(default_factory=set)
     """The keys for which the same publisher has a newer publication pending at another connection point."""
     is_paused: bool = False
-    """Whether this attempt is waiting for another connection point to store a newer publication for the same key.
-
-    A paused attempt polls its peers.
-    """
+    """Whether the claim polls its peers until one has stored the newer publication for a contested key."""
     must_repeat: bool = False
     """Whether a peer has deleted a publication that it may have handed over, so that all peers are asked again."""
 
@@ -195,12 +186,12 @@ class Replacing:
         """Repeat the replacement for all restored keys, because any of them may have been incomplete at the crash."""
         holders = self._store.holders()
         for first in range(0, len(holders), CLAIMED_AT_ONCE):
-            some = holders[first : first + CLAIMED_AT_ONCE]
+            batch = holders[first : first + CLAIMED_AT_ONCE]
             number = self._number()
-            claim = KeyClaim(number, {key: place for key, place, _ in some})
+            claim = KeyClaim(number, {key: entry_id for key, entry_id, _ in batch})
             self._add(claim)
-            claim.decided = {key: version for key, _, version in some}
-            self._hear(max(claim.decided.values()))
+            claim.decided = {key: version for key, _, version in batch}
+            self._observe_version(max(claim.decided.values()))
 
     def when(self, number: int, action: Callable[[], None]) -> None:
         """Call the action when all replacements up to this number are complete, unless a recovery begins first."""
@@ -210,11 +201,8 @@ class Replacing:
         else:
             self._waiting.setdefault(number, []).append(action)
 
-    def void(self) -> None:
-        """Discard the pending callbacks at the start of a recovery.
-
-        The recovery retransmits the requests that they belong to.
-        """
+    def drop_callbacks(self) -> None:
+        """Discard the pending callbacks at the start of a recovery, which retransmits their requests."""
         self._waiting.clear()
 
     def restart_queries(self, others: Iterable[int]) -> None:
@@ -245,16 +233,16 @@ class Replacing:
         claim.found = {}
         claim.is_late = claim.is_paused = False
         claim.contested.clear()
-        if not self._question(claim):
+        if not self._start_request(claim):
             self._decide(claim)
 
     def _replace(self, claim: KeyClaim) -> None:
         """Start a replacement's second phase, in which peers delete older versions. The new ones must be on disk."""
         claim.must_repeat = False
-        if not self._question(claim):
+        if not self._start_request(claim):
             self._complete(claim)
 
-    def _question(self, claim: KeyClaim) -> bool:
+    def _start_request(self, claim: KeyClaim) -> bool:
         """Send a replacement's current request to all peers under a new id; return False if there are no peers."""
         self._queries.pop(claim.query, None)
         claim.query = self._number()
@@ -270,38 +258,38 @@ class Replacing:
             claims = [(key, version, *claim.keys[key]) for key, version in claim.decided.items()]
             self._send(sorted(claim.waiting), ReplaceRetained(claim.query, claims))
         else:
-            places = list(claim.keys.values()) if claim.source is None else []
-            question = FindKeys(claim.query, list(claim.keys), claim.permits is not None, places)
-            self._send(sorted(claim.waiting), question)
+            ids = list(claim.keys.values()) if claim.source is None else []
+            request = FindKeys(claim.query, list(claim.keys), claim.permits is not None, ids)
+            self._send(sorted(claim.waiting), request)
 
     def _decide(self, claim: KeyClaim) -> None:
         """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
         if self._is_blocked(claim):
             claim.is_paused, claim.asked_ms = True, self.now_ms
             return
-        if claim.is_late and claim.again < ASKED_AGAIN:
-            claim.again += 1
+        if claim.is_late and claim.retries < RETRIES_MAX:
+            claim.retries += 1
             self._find(claim)
             return
         for key in claim.keys if claim.permits is not None else ():
             self._restricted[key].discard(claim.number)
             if not self._restricted[key]:
                 del self._restricted[key]
-        for key, place in claim.keys.items():
-            if place in self._store.followed:
-                self._store.followed.remove(place)
+        for key, entry_id in claim.keys.items():
+            if entry_id in self._store.followed:
+                self._store.followed.remove(entry_id)
                 continue
-            version = self._version(claim, key, place)
+            version = self._version(claim, key, entry_id)
             if not version:
-                if self._store.is_undecided(place):
-                    self._store.remove(place)
+                if self._store.is_undecided(entry_id):
+                    self._store.remove(entry_id)
                 continue
             claim.decided[key] = version
-            if self._store.is_undecided(place):
-                self._store.decide(place, version)
+            if self._store.is_undecided(entry_id):
+                self._store.decide(entry_id, version)
             else:
                 # The publication is absent, withdrawn or expired, but it still removes older versions.
-                self._store.forget(key, version, place)
+                self._store.forget(key, version, entry_id)
         if claim.decided:
             self._write(claim)
         else:
@@ -312,29 +300,29 @@ class Replacing:
 
     def _is_superseded(self, claim: KeyClaim, key: str) -> bool:
         """Return whether the same publisher is known to have retained a newer publication under this key."""
-        place = claim.keys[key]
+        entry_id = claim.keys[key]
         found = claim.found.get(key, ())
-        return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
+        return entry_id in self._store.followed or any(_precedes(entry_id, _id_of(one)) for _, one in found)
 
-    def _version(self, claim: KeyClaim, key: str, place: Key) -> int:
+    def _version(self, claim: KeyClaim, key: str, entry_id: Key) -> int:
         """Return the version to assign to a publication, or 0 if the publication must be dropped."""
-        held = claim.found.get(key, [])
+        holders = claim.found.get(key, [])
         own = self._store.holder(key)
         if own is not None:
-            held = [*held, (self._slot, own)]
+            holders = [*holders, (self._slot, own)]
         if claim.source is not None:
-            version = self._store.version(place)  # 0 if it has been removed
-            there = claim.source not in self._others or (claim.source, version) in [
-                (slot, one.version) for slot, one in held
-            ]
-            return version if there and all(one.version <= version for _, one in held) else 0
-        if any(_is_followed(place, _place(one)) for _, one in held):
+            version = self._store.version(entry_id)  # 0 if it has been removed
+            # A publication that was handed over is kept only if its source, unless that has left, still has it.
+            is_at_source = any(slot == claim.source and one.version == version for slot, one in holders)
+            is_current = is_at_source or claim.source not in self._others
+            return version if is_current and all(one.version <= version for _, one in holders) else 0
+        if any(_precedes(entry_id, _id_of(one)) for _, one in holders):
             return 0
-        if claim.permits is not None and not all(claim.permits(one) for _, one in held):
+        if claim.permits is not None and not all(claim.permits(one) for _, one in holders):
             if claim.deny is not None:
-                claim.deny(place[2], f"this user may not replace what is valid under the key {key!r}")
+                claim.deny(entry_id[2], f"this user may not replace what is valid under the key {key!r}")
             return 0
-        if claim.fits is not None and not claim.fits(place, [one for _, one in held]):
+        if claim.fits is not None and not claim.fits(entry_id, [one for _, one in holders]):
             return 0
         return self._next_version()
 
@@ -376,18 +364,18 @@ class Replacing:
     def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceRetained | ReplacedRetained) -> None:
         """Handle a request or reply from another connection point."""
         match content:
-            case FindKeys(query, keys, payloads, places):
+            case FindKeys(query, keys, payloads, ids):
                 holders = [(key, holder) for key in keys if (holder := self._store.holder(key)) is not None]
                 # Only a claim that checks permissions needs the payloads.
                 if not payloads:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
-                contested = self._contest(keys, places) if places else []
+                contested = self._contest(keys, ids) if ids else []
                 self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested, self.is_watched))
             case FoundKeys(query, version, holders, contested, is_watched):
                 self.is_watched |= is_watched
                 # Even a stale reply advances the counter. The next version assigned here must exceed all that the peer
                 # knows.
-                self._hear(version)
+                self._observe_version(version)
                 claim = self._answered(query, sender)
                 if claim is not None:
                     claim.contested.update(contested)
@@ -398,12 +386,12 @@ class Replacing:
             case ReplaceRetained(query, claims):
                 higher, count = [], len(self._store)
                 for key, version, publisher, instance, sequence in claims:
-                    self._hear(version)
+                    self._observe_version(version)
                     # These local claims may be about to check permissions against the publication that is replaced
                     # here, so they must query again.
                     for number in self._restricted.get(key, ()):
                         self._claims[number].is_late = True
-                    holder = self._give_way(key, version, (publisher, instance, sequence))
+                    holder = self._resolve_conflict(key, version, (publisher, instance, sequence))
                     if holder is not None:
                         higher.append((key, msgspec.structs.replace(holder, payload=b"")))
                 # A publication that was just deleted may live on at the receiver of a handover. The sender then repeats
@@ -417,20 +405,19 @@ class Replacing:
                 if claim is not None:
                     claim.must_repeat |= may_have_copy
                     for key, holder in higher:
-                        self._beaten(claim, key, holder)
-                    # `_beaten` may have given the claim a higher version, which clears `query`. The second phase then
-                    # starts again once that version is on disk.
+                        self._on_newer_version(claim, key, holder)
+                    # A raised version clears `query`. The second phase then starts again once that version is on disk.
                     if claim.query and not claim.waiting:
                         (self._replace if claim.must_repeat else self._complete)(claim)
 
-    def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
+    def _contest(self, keys: list[str], ids: list[Key]) -> list[str]:
         """Detect conflicts when one publisher is replacing the same keys both here and at a peer.
 
         Mark the earlier undecided local claims as contested, and return the keys for which a local claim is later.
         """
-        last = _last_sequence(places)
+        last = _last_sequence(ids)
         contested = []
-        for key, (publisher, instance, sequence) in zip(keys, places, strict=True):
+        for key, (publisher, instance, sequence) in zip(keys, ids, strict=True):
             claims = [self._claims[number] for number in self._pending.get((key, publisher, instance), ())]
             if any(claim.keys[key][2] > last for claim in claims):
                 contested.append(key)
@@ -439,7 +426,7 @@ class Replacing:
                     claim.contested.add(key)
         return contested
 
-    def _hear(self, version: int) -> None:
+    def _observe_version(self, version: int) -> None:
         self._count = max(self._count, version >> SLOT_BITS)
 
     def _answered(self, query: int, sender: int) -> KeyClaim | None:
@@ -450,37 +437,37 @@ class Replacing:
         claim.waiting.discard(sender)
         return claim
 
-    def _give_way(self, key: str, version: int, place: Key) -> KeyHolder | None:
+    def _resolve_conflict(self, key: str, version: int, entry_id: Key) -> KeyHolder | None:
         """Resolve a conflict between the local retained message for a key and a peer's.
 
         Delete the local publication if the peer's supersedes it. Return the local one if it is newer.
         """
         holder = self._store.holder(key)
-        if holder is not None and holder.version < version and _is_followed(place, _place(holder)):
+        if holder is not None and holder.version < version and _precedes(entry_id, _id_of(holder)):
             # The same publisher sent the local publication later, so the local one needs the higher version.
             for claim in self._claims.values():
-                if claim.keys.get(key) == _place(holder) and key in claim.decided:
-                    self._raise(claim, key)
-        self._store.forget(key, version, place)
+                if claim.keys.get(key) == _id_of(holder) and key in claim.decided:
+                    self._raise_version(claim, key)
+        self._store.forget(key, version, entry_id)
         holder = self._store.holder(key)
         return holder if holder is not None and holder.version > version else None
 
-    def _beaten(self, claim: KeyClaim, key: str, holder: KeyHolder) -> None:
+    def _on_newer_version(self, claim: KeyClaim, key: str, holder: KeyHolder) -> None:
         """Handle a peer's reply that it holds a newer version for the key.
 
         Normally the local publication is deleted. If the same publisher sent the local one later, it gets a higher
         version instead.
         """
-        self._hear(holder.version)
-        place, version = claim.keys[key], claim.decided[key]
-        if version > holder.version or self._store.version(place) != version:
+        self._observe_version(holder.version)
+        entry_id, version = claim.keys[key], claim.decided[key]
+        if version > holder.version or self._store.version(entry_id) != version:
             return
-        if _is_followed(_place(holder), place):
-            self._raise(claim, key)
+        if _precedes(_id_of(holder), entry_id):
+            self._raise_version(claim, key)
         else:
-            self._store.remove(place)
+            self._store.remove(entry_id)
 
-    def _raise(self, claim: KeyClaim, key: str) -> None:
+    def _raise_version(self, claim: KeyClaim, key: str) -> None:
         """Give the key's publication a version above all known ones, and ask the peers again to delete older ones."""
         claim.decided[key] = self._next_version()
         self._store.decide(claim.keys[key], claim.decided[key])
@@ -488,23 +475,20 @@ class Replacing:
 
 
 def _origins(claim: KeyClaim) -> list[tuple[str, str, int]]:
-    """Return (key, publisher, instance) for each newly published message in a claim.
-
-    The list is empty if a departing peer handed the publications over.
-    """
+    """Return (key, publisher, instance) for each publication of a claim, or nothing for a handover."""
     if claim.source is not None:
         return []
     return [(key, publisher, instance) for key, (publisher, instance, _) in claim.keys.items()]
 
 
-def _last_sequence(places: Iterable[Key]) -> int:
-    return max(sequence for _, _, sequence in places)
+def _last_sequence(ids: Iterable[Key]) -> int:
+    return max(sequence for _, _, sequence in ids)
 
 
-def _place(holder: KeyHolder) -> Key:
+def _id_of(holder: KeyHolder) -> Key:
     return holder.publisher, holder.instance, holder.sequence
 
 
-def _is_followed(one: Key, other: Key) -> bool:
+def _precedes(one: Key, other: Key) -> bool:
     """Return whether `other` is a later publication from the same publisher instance as `one`."""
     return one[:2] == other[:2] and one[2] < other[2]

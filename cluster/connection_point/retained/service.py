@@ -1,4 +1,4 @@
-"""Sends and answers the requests about retained (valid) publications between connection points.
+"""Sends and answers the requests about retained publications between connection points.
 
     FindRetained      Return one page of the publications that match a new subscription's filter (`searches.py`).
     RetainedSearches  Several FindRetained requests and replies, which one round has produced for the same peer.
@@ -198,28 +198,28 @@ class RetainedService:
             return why_not is None
 
         claimed: dict[str, Key] = {}
-        for place, payload in enumerate(payloads):
-            key = (publisher, instance, first_sequence + place)
+        for index, payload in enumerate(payloads):
+            key = (publisher, instance, first_sequence + index)
             if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
-            kept = RetainedEntry(time_us, until_us, expires_ms, False, payload)
-            if keys and keys[place]:
-                kept.key, kept.decided, kept.older = keys[place], False, older.get(key[2], ())
-                if self.store.is_followed(kept.key, key):
+            entry = RetainedEntry(time_us, until_us, expires_ms, False, payload)
+            if keys and keys[index]:
+                entry.key, entry.decided, entry.older = keys[index], False, older.get(key[2], ())
+                if self.store.is_followed(entry.key, key):
                     continue  # a retransmission of a publication that has been replaced
             is_new = key not in self.store
-            why_not = reason or self.store.add(key, kept, user_most, login)
+            why_not = reason or self.store.add(key, entry, user_most, login)
             # A publication with a key is only admitted provisionally, so `fits` counts its outcome.
-            if why_not is not None or not kept.key:
+            if why_not is not None or not entry.key:
                 self._count_outcome(publisher, why_not)
             if why_not is not None:
                 not_kept.append((key[2], f"not kept as valid: {why_not}"))
             # A retransmission that is already stored has had its claim. Of several new publications with the same key,
             # only the last is claimed.
-            if kept.key and is_new and key in self.store:
-                if kept.key in claimed:
-                    self.store.remove(claimed[kept.key])
-                claimed[kept.key] = key
+            if entry.key and is_new and key in self.store:
+                if entry.key in claimed:
+                    self.store.remove(claimed[entry.key])
+                claimed[entry.key] = key
         claims = list(claimed.items())
         # For a permission check, the peers reply with the payloads of their publications. Small claims bound the size
         # of those replies.
@@ -260,7 +260,7 @@ class RetainedService:
         """Drop the searches for retained messages when a recovery starts, and send nothing until `go_on`."""
         self._peers.is_silent = True
         self.searches.drop()
-        self.replacing.void()
+        self.replacing.drop_callbacks()
 
     def go_on(self) -> None:
         """Restart all pending requests after a recovery."""
@@ -327,10 +327,10 @@ class RetainedService:
 
         self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
 
-    def _report_removal(self, origin: Key, kept: RetainedEntry) -> None:
+    def _report_removal(self, origin: Key, entry: RetainedEntry) -> None:
         """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
         if self.report is not None and self._settings.forwarded and origin[0] != ACKNOWLEDGER:
-            for notice in _removal_notices(kept.key, origin, kept.payload):
+            for notice in _removal_notices(entry.key, origin, entry.payload):
                 self.report(REMOVALS, notice, None)
 
     def _begin(
@@ -390,17 +390,17 @@ class RetainedService:
             case FindKeys() | FoundKeys() | ReplaceRetained() | ReplacedRetained():
                 self.replacing.received(sender, content)
 
-    def _adopt(self, sender: int, question: TakeRetained, *, leaving: bool) -> None:
+    def _adopt(self, sender: int, request: TakeRetained, *, leaving: bool) -> None:
         """Store a departing peer's publications, and acknowledge them once their versions are checked and on disk."""
         keys: dict[str, Key] = {}
-        for one in () if leaving else question.publications:
-            place, kept = inward(one, self.now_ms)
-            if not kept.key:
-                self.store.adopt(place, kept)
-            elif self.store.take_undecided(place, kept):
-                keys[kept.key] = place
+        for one in () if leaving else request.publications:
+            entry_id, entry = inward(one, self.now_ms)
+            if not entry.key:
+                self.store.adopt(entry_id, entry)
+            elif self.store.take_undecided(entry_id, entry):
+                keys[entry.key] = entry_id
         claim = self.replacing.claim(keys, source=sender) if keys else self._peers.last_number
-        answer = TakenRetained(question.query, not leaving)
+        answer = TakenRetained(request.query, not leaving)
         self.replacing.when(claim, partial(self._send_when_written, sender, answer))
 
     # Periodic work ------------------------------------------------------------------------------------------------

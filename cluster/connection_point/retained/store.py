@@ -1,4 +1,4 @@
-"""Stores the retained (valid) publications that were published through one connection point.
+"""Stores the retained publications that were published through one connection point.
 
 A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
 matchers reject it. Searches (`search.py`) return pages in that order. Each request carries its start key, so the store
@@ -114,10 +114,7 @@ class RetainedStore:
         self.refused = 0
         """How many publications `valid.publications` or `valid.bytes` has refused. A role's refusals do not count."""
         self.decisions = 0
-        """A counter that grows whenever a publication stops waiting for its version.
-
-        Searches that are blocked by such a publication retry when it grows.
-        """
+        """How many publications have stopped being undecided. A blocked search retries when this grows."""
         self.followed: set[Key] = set()
         """The ids of pending publications that were dropped because their publisher sent a newer one for the same key.
 
@@ -267,7 +264,7 @@ class RetainedStore:
                 if left_us <= 0:
                     self._write(RemoveRetained(*key))
                     continue
-                expires_ms = now_ms + -(-left_us // 1000)
+                expires_ms = now_ms + -(-left_us // 1000)  # rounded up
             self._put(key, RetainedEntry(time_us, until_us, expires_ms, settled, payload, True, name, version))
         for key, note in stored_notes(recovered, OlderValues).items():
             if key in self._entries:
@@ -276,10 +273,7 @@ class RetainedStore:
                 self._remove_note(key)
 
     def begin(self, now_ms: int) -> None:
-        """Shift all expiry times by `now_ms` at the first timer tick.
-
-        Until that tick, they were counted from 0.
-        """
+        """Shift all expiry times by `now_ms` at the first timer tick. Until then they were counted from 0."""
         self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
         for expires_ms, key in self._expiring:
             self._entries[key].expires_ms = expires_ms
@@ -433,12 +427,12 @@ class RetainedStore:
 
     def origins(self, prefix: str) -> list[tuple[str, int]]:
         """Return (publisher, instance) for all publishers whose name starts with the prefix."""
-        found: list[tuple[str, int]] = []
+        origins: list[tuple[str, int]] = []
         following: Key | None = next(self._entries.irange((prefix, -1, 0)), None)
         while following is not None and following[0].startswith(prefix):
-            found.append(following[:2])
+            origins.append(following[:2])
             following = next(self._entries.irange((following[0], following[1] + 1, -1)), None)
-        return found
+        return origins
 
     def of_instance(self, publisher: str, instance: int) -> list[RetainedEntry]:
         """Return the publications of one publisher instance, oldest first."""
@@ -453,9 +447,9 @@ class RetainedStore:
 
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
         """Mark a range of sequences as fully delivered and persist them; return whether any of them is stored."""
-        kept = False
+        is_any_stored = False
         for key in self._entries.irange((publisher, instance, first), (publisher, instance, last)):
-            kept = True
+            is_any_stored = True
             entry = self._entries[key]
             if entry.older:
                 entry.older = ()
@@ -464,7 +458,7 @@ class RetainedStore:
                 entry.saved = False  # the record written when it was decided must be updated
             entry.settled = True
             self._save(key, entry)
-        return kept
+        return is_any_stored
 
     def finish(self, publisher: str, instance: int) -> None:
         """Mark the publications of a finished publisher instance, none of which can still be in flight."""
@@ -551,9 +545,9 @@ def inward(publication: RetainedPublication, now_ms: int) -> tuple[Key, Retained
     """Convert a publication received from another connection point to its stored form."""
     one = publication
     expires_ms = None if one.left_ms is None else now_ms + one.left_ms
-    kept = RetainedEntry(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
-    kept.is_final, kept.older = one.is_final, one.older or ()
-    return (one.publisher, one.instance, one.sequence), kept
+    entry = RetainedEntry(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
+    entry.is_final, entry.older = one.is_final, one.older or ()
+    return (one.publisher, one.instance, one.sequence), entry
 
 
 def well_formed(payload: bytes, limits: ClientLimits) -> bool:
@@ -562,18 +556,18 @@ def well_formed(payload: bytes, limits: ClientLimits) -> bool:
         attributes = attributes_of(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError):
         return False
-    return _named(payload) <= limits.attributes and _sound(attributes, limits)
+    return _entry_count(payload) <= limits.attributes and _are_within_limits(attributes, limits)
 
 
-def _named(payload: bytes) -> int:
+def _entry_count(payload: bytes) -> int:
     """Return the entry count in a MessagePack map's header, which includes duplicate names."""
     first = payload[0]
-    if first & 0xF0 == 0x80:
+    if first & 0xF0 == 0x80:  # a fixmap; 0xDE is a map with a 16-bit count, and 0xDF one with a 32-bit count
         return first & 0x0F
     return int.from_bytes(payload[1 : 3 if first == 0xDE else 5], "big")
 
 
-def _sound(attributes: Mapping[str, bool | int | float | str | None], limits: ClientLimits) -> bool:
+def _are_within_limits(attributes: Mapping[str, bool | int | float | str | None], limits: ClientLimits) -> bool:
     for name, value in attributes.items():
         if not 1 <= len(name.encode()) <= limits.name_bytes:
             return False

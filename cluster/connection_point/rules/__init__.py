@@ -2,6 +2,7 @@
 
 runner             feeds matches to rules, drives their clock, and queues their results
 rule_budgets       limits the keys and memory of rules
+lifetimes          ends the subscriptions whose lifetime is over
 rule_past          runs a rule on stored publications
 result_chunks      encodes results as notifications
 retirement         deletes a device's state from rules

@@ -54,11 +54,8 @@ class Forwarders:
     def tick(self) -> None:
         if not self.waiting or self._clock.now_ms < self._ask_ms:
             return
-        awaited = {
-            one: one.running_rule.awaited
-            for one in self.waiting
-            if one.running_rule is not None and one.running_rule.awaited
-        }
+        rules = ((subscription, subscription.running_rule) for subscription in self.waiting)
+        awaited = {subscription: rule.awaited for subscription, rule in rules if rule is not None and rule.awaited}
         self.waiting = dict.fromkeys(awaited)
         if awaited:
             self._ask_ms = self._clock.now_ms + ASK_MS

@@ -55,14 +55,14 @@ class Retirement:
             for one in self._rule_runner.running()
             if not request.condition or publisher_of(one.session.client_id) == client_id
         ]
-        had = [one for one in affected if not is_migrating(one) and self._retire(one, request.device)]
+        changed = [one for one in affected if not is_migrating(one) and self._retire(one, request.device)]
         divided = [
             publisher_of(one.session.client_id)
-            for one in had
+            for one in changed
             if one.running_rule is not None and one.running_rule.buckets is not None
         ]
         is_complete = not any(map(is_migrating, affected))
-        reply = DeviceRetired(request.number, len(had) - len(divided), is_complete, tuple(divided))
+        reply = DeviceRetired(request.number, len(changed) - len(divided), is_complete, tuple(divided))
         self._journal.close_gate()
         self._out.append(Send(COORDINATOR_PEER, reply))
 

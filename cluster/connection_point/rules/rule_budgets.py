@@ -28,7 +28,7 @@ class RuleBudgets:
         self._budgets: dict[int, tuple[RuleBudget, RuleBudget]] = {}
         """For each session, the memory budgets for its rule state and for its backlogs."""
 
-    def check(self, session: Session, number: int, query: ParsedRule) -> None:
+    def check(self, session: Session, number: int, parsed: ParsedRule) -> None:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.supports_rules:
             raise FilterError("this client is too old for rules ('then ...')")
@@ -37,8 +37,8 @@ class RuleBudgets:
             budget.record_refusal()
             raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
         former = session.rule_subscriptions.get(number)
-        if (former is None or former.query != query) and (expected := len(query.expected_keys())):
-            needed = expected * (ROW_SIZE if query.at is None else ROW_SIZE + CLOCK_SIZE)
+        if (former is None or former.parsed != parsed) and (expected := len(parsed.expected_keys())):
+            needed = expected * (ROW_SIZE if parsed.at is None else ROW_SIZE + CLOCK_SIZE)
             freed = 0 if former is None or former.running_rule is None else former.running_rule.size
             if budget.fill_with(needed - freed) > 1:
                 budget.record_refusal()

@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgspec
-
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.rule_subscription import RuleSubscription
 from cluster.connection_point.rules.runner import RuleRunner
-from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
-
-_attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 def take_past(rule_runner: RuleRunner, session: Session, replay: Replay, chunk: Chunk) -> None:
@@ -33,7 +27,7 @@ def take_past(rule_runner: RuleRunner, session: Session, replay: Replay, chunk: 
             results += _pass_outages(rule_runner, subscription, replay, time_us)
         results += _advance_past(rule_runner, subscription, replay, time_us - rule_runner.grace_us)
         arrival = RuleInput(publisher, instance, sequence, time_us, payload)
-        results += rule_runner.feed(subscription, arrival, _attributes.decode(payload), is_retained=True)
+        results += rule_runner.feed(subscription, arrival, decode_attributes(payload), is_retained=True)
     _push_past(rule_runner, subscription, replay, results)
 
 

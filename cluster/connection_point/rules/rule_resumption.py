@@ -53,12 +53,11 @@ class RuleResumption:
             # Releases without durable rules do not store `receives` and did not update rule state, so it is stale.
             are_current = session.as_durable.receives is not None
             for subscription in self.open_held(session):
-                if subscription.query is None:
+                if subscription.parsed is None:
                     continue
+                records = saved.rule_states.get(subscription.number, []) if are_current else []
                 try:
-                    self._rule_runner.store.read(
-                        subscription, saved.rule_states.get(subscription.number, []) if are_current else []
-                    )
+                    self._rule_runner.store.read(subscription, records)
                 except (ValueError, msgspec.DecodeError):
                     self._rule_runner.restart(subscription)
                 else:
@@ -74,15 +73,15 @@ class RuleResumption:
         durable = session.as_durable
         for number, held in durable.subscriptions.items():
             try:
-                filter, query = read_subscription(held.filter, WIDEST_LIMITS)
+                filter, parsed = read_subscription(held.filter, WIDEST_LIMITS)
             except FilterError as error:
                 subscription = self._rule_runner.begin(session, number, held.filter, None)
                 reason = f"this release cannot read the subscription: {error}"
                 subscription.end({"code": "fold", "reason": reason, "limit": None})
             else:
                 self._rule_runner.start_lifetime(session, number, held.filter)
-                if query is not None and not query.shared:
-                    self._rule_runner.begin(session, number, filter, query).awaits_state = durable.arriving is not None
+                if parsed is not None and not parsed.shared:
+                    self._rule_runner.begin(session, number, filter, parsed).awaits_state = durable.arriving is not None
         return list(session.rule_subscriptions.values())
 
     def take_over(self, session: Session, encoded: bytes, marks: Sequences) -> None:
@@ -110,11 +109,12 @@ class RuleResumption:
             restarted: Called before those readings are processed, if the rule had to restart with empty state.
         """
         session, backlog = subscription.session, subscription.backlog
-        came = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
+        buffered = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
+        # If the full backlog has dropped a reading that the state does not include, the rule must restart.
         is_whole = all(sequence <= marks.get(origin, 0) for origin, sequence in backlog.dropped.items())
         subscription.awaits_state = False
         self._rule_runner.store.erase(subscription)
-        if subscription.query is not None and (state is None or not _load(subscription, state) or not is_whole):
+        if subscription.parsed is not None and (state is None or not _load(subscription, state) or not is_whole):
             subscription = self._rule_runner.restart(subscription)
             restarted(subscription)
         self._rule_runner.budgets.adjust(has_arrived=state is not None)
@@ -122,10 +122,9 @@ class RuleResumption:
         self._rule_runner.schedule(subscription)
         initial, guard = session.subscriptions.initials.get(subscription.number), session.guard
         if initial is not None:
-            came = [one for one in came if initial.admits((one.publisher, one.instance), one.sequence)]
-        self._rule_runner.take_all(
-            subscription, [one for one in came if guard is None or guard.admits(one.time_us, one.payload)]
-        )
+            buffered = [one for one in buffered if initial.admits((one.publisher, one.instance), one.sequence)]
+        permitted = [one for one in buffered if guard is None or guard.admits(one.time_us, one.payload)]
+        self._rule_runner.take_all(subscription, permitted)
 
 
 def _load(subscription: RuleSubscription[Session], state: MovedRule) -> bool:

@@ -134,7 +134,7 @@ class RuleSubscription(Generic[SessionT]):
     number: int
     filter: str
     """The part of the subscription's text before `then`."""
-    query: ParsedRule | None
+    parsed: ParsedRule | None
     """The parsed rule; None if it was recovered from disk and this release cannot parse it."""
     running_rule: RunningRule | None
     """The running rule; None once the subscription is closed or the rule has failed."""

@@ -22,7 +22,6 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from typing import Any
 
-import msgspec
 import numpy as np
 
 from cluster.conditions.asking import accepted_tree
@@ -53,7 +52,7 @@ from cluster.messages.relay import FoundProgress
 from cluster.payloads.reader import PayloadReader
 from cluster.rules.clocks import StepDetector
 from cluster.rules.parsed import ParsedRule
-from cluster.rules.rows import RuleInput, RuleResult
+from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
 from cluster.rules.running import RunningRule
 from cluster.rules.skips import REASONS
 from cluster.rules.table import SUMMARY_FILL
@@ -75,25 +74,18 @@ REMEMBERED = 50_000
 ROW_US = 5
 """Estimated CPU time to resend a rule's current state for one key, in microseconds."""
 
-_attributes = msgspec.msgpack.Decoder(dict[str, Any])
-
 
 def is_migrating(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule's state is on its way to or from another connection point."""
-    return (
-        subscription.awaits_state
-        or subscription.is_dividing
-        or subscription.session.is_frozen
-        or subscription.session.rules.are_stopped
-    )
+    session = subscription.session
+    return subscription.awaits_state or subscription.is_dividing or session.is_frozen or session.rules.are_stopped
 
 
 def _may_emit(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule has processed all readings that have arrived, and its client's queue has space."""
     session = subscription.session
-    return (
-        not (subscription.awaits_retained or subscription.awaits_state or session.is_frozen) and session.is_within_limit
-    )
+    is_waiting = subscription.awaits_retained or subscription.awaits_state or session.is_frozen
+    return not is_waiting and session.is_within_limit
 
 
 def _replay_of(subscription: RuleSubscription[Session]) -> Replay | None:
@@ -164,7 +156,14 @@ class RuleRunner:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def open(
-        self, session: Session, number: int, query: ParsedRule | None, *, filter: str, again: bool, wants_retained: bool
+        self,
+        session: Session,
+        number: int,
+        parsed: ParsedRule | None,
+        *,
+        filter: str,
+        again: bool,
+        wants_retained: bool,
     ) -> None:
         """Start, replace or remove a subscription's rule. An update that keeps the same rule keeps its state.
 
@@ -174,22 +173,22 @@ class RuleRunner:
             wants_retained: Retained messages are processed first, through `take_retained`.
         """
         former = session.rule_subscriptions.get(number)
-        if former is not None and former.running_rule is not None and former.query == query:
+        if former is not None and former.running_rule is not None and former.parsed == parsed:
             former.filter = filter
             former.running_rule.side_messages.set_filter(filter)
             self.context_changed(session)  # the logged inputs would replay differently with this filter too
             return
         self.close(session, number)
-        if query is not None:
-            subscription = self.begin(session, number, filter, query)
+        if parsed is not None:
+            subscription = self.begin(session, number, filter, parsed)
             subscription.awaits_retained = wants_retained
             if again and session.rules.coming is not None and number not in session.subscriptions.replays:
                 subscription.awaits_state = True
             elif again or former is not None:
                 self._send_restarted(subscription)
 
-    def begin(self, session: Session, number: int, filter: str, query: ParsedRule | None) -> RuleSubscription[Session]:
-        """Register a subscription with empty rule state. If `query` is None, no rule runs."""
+    def begin(self, session: Session, number: int, filter: str, parsed: ParsedRule | None) -> RuleSubscription[Session]:
+        """Register a subscription with empty rule state. If `parsed` is None, no rule runs."""
         self._follow_wall_clock()
         if session.connection is not None:
             if self.away_since_us:
@@ -200,14 +199,16 @@ class RuleRunner:
         for_rows, for_backlog = self.budgets.of(session)
         replay = session.subscriptions.replays.get(number)
         start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
-        running_rule = None if query is None else RunningRule(query, start_us, self._limits, for_rows, session.context)
+        running_rule = (
+            None if parsed is None else RunningRule(parsed, start_us, self._limits, for_rows, session.context)
+        )
         if running_rule is not None:
             running_rule.side_messages.set_filter(filter)
             running_rule.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
         if running_rule is not None and session.is_condition:
             running_rule.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
-        subscription = RuleSubscription(session, number, filter, query, running_rule, backlog, retained, self._taken)
+        subscription = RuleSubscription(session, number, filter, parsed, running_rule, backlog, retained, self._taken)
         session.rule_subscriptions[number] = subscription
         self._count += 1
         self.store.count += session.durable is not None
@@ -220,12 +221,10 @@ class RuleRunner:
         session = former.session
         waiting, retained = former.backlog.take(), former.retained.take()
         self.close(session, former.number)
-        subscription = self.begin(session, former.number, former.filter, former.query)
-        subscription.awaits_retained, subscription.awaits_state, subscription.edits = (
-            former.awaits_retained,
-            former.awaits_state,
-            former.edits,
-        )
+        subscription = self.begin(session, former.number, former.filter, former.parsed)
+        subscription.awaits_retained = former.awaits_retained
+        subscription.awaits_state = former.awaits_state
+        subscription.edits = former.edits
         for one in retained:
             if session.permission.admits(one.payload):
                 subscription.retained.add(one)
@@ -323,15 +322,14 @@ class RuleRunner:
     def after_outage(
         self, subscription: RuleSubscription[Session], state: bytes, begin_us: int, numbers_ahead: int
     ) -> bytes:
-        """Return the result of `divide` as it would be had it stayed in the rule during a restart."""
+        """Postpone the timers in a state from `divide` by the outage since `begin_us`, and return that state."""
         assert subscription.running_rule is not None, "the rule is running"
         now_us = self._clock.time_us
-        running_rule = RunningRule(subscription.running_rule.query, now_us, self._limits)
+        running_rule = RunningRule(subscription.running_rule.parsed, now_us, self._limits)
         running_rule.restore(state)
         running_rule.pause(begin_us or now_us, now_us, min(now_us - begin_us, self.reconnect_us))
-        running_rule.emitted = (
-            subscription.running_rule.emitted + numbers_ahead
-        )  # restoring a backup raises the numbers
+        # Set the result number again, because restoring a backup raises the numbers.
+        running_rule.emitted = subscription.running_rule.emitted + numbers_ahead
         return running_rule.encoded()
 
     # Lifetimes -------------------------------------------------------------------------------------------------------
@@ -346,8 +344,8 @@ class RuleRunner:
         Each subscription receives its last results, followed by an "ended" result.
         """
         due = [] if self._membership.recovering else self.lifetimes.take_due(self._clock.time_us)
-        for one in due:
-            self.end(one.session, one.number, EXPIRED, one.end_us)
+        for lifetime in due:
+            self.end(lifetime.session, lifetime.number, EXPIRED, lifetime.end_us)
         return due
 
     def end(self, session: Session, number: int, failure: dict[str, Any], at_us: int | None = None) -> None:
@@ -398,10 +396,10 @@ class RuleRunner:
                 if arrival is None:
                     publisher, instance, time_us = chunk.runs[run]
                     arrival = RuleInput(publisher, instance, sequence, time_us, payload)
-                    attributes = _attributes.decode(payload)
-                found = self._apply(subscription, arrival, attributes)
-                if found:
-                    results.append(result_chunk(self._counters, number, found))
+                    attributes = decode_attributes(payload)
+                emitted = self._apply(subscription, arrival, attributes)
+                if emitted:
+                    results.append(result_chunk(self._counters, number, emitted))
             first, at = last, end
         rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
         return rest, joined(results) if results else None
@@ -432,11 +430,11 @@ class RuleRunner:
         if subscription.running_rule is None:
             return
         results: list[RuleResult] = []
-        for one in sorted(arrivals, key=subscription.running_rule.time_of):
-            results += self.feed(subscription, one, _attributes.decode(one.payload), is_retained=True)
+        for arrival in sorted(arrivals, key=subscription.running_rule.time_of):
+            results += self.feed(subscription, arrival, decode_attributes(arrival.payload), is_retained=True)
         if results:
-            for each in results:
-                each.late = False  # retained messages predate the rule's clock, so they are not late
+            for result in results:
+                result.late = False  # retained messages predate the rule's clock, so they are not late
             self.push(subscription.session, subscription.number, results, initial=True)
 
     def take_all(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
@@ -446,9 +444,7 @@ class RuleRunner:
             self.push(subscription.session, subscription.number, results)
 
     def _apply_all(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> list[RuleResult]:
-        return [
-            result for one in arrivals for result in self._apply(subscription, one, _attributes.decode(one.payload))
-        ]
+        return [result for one in arrivals for result in self._apply(subscription, one, decode_attributes(one.payload))]
 
     def _apply(
         self, subscription: RuleSubscription[Session], arrival: RuleInput, attributes: dict[str, Any]
@@ -502,7 +498,7 @@ class RuleRunner:
         if subscription.is_part:
             self._counters["folded_divided"] += 1
         now_us = self._clock.time_us
-        if running_rule.query.at is None:
+        if running_rule.parsed.at is None:
             now_us += CLOCKS_US
         elif is_retained:
             now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
@@ -510,19 +506,18 @@ class RuleRunner:
             never = self._private.get(publisher_of(subscription.session.client_id)) if self._private else None
             if never is not None and never.withholds(attributes):
                 running_rule.skips.add("private", REASONS["private"])
-                found = []
+                results = []
             else:
-                found = running_rule.take(arrival, attributes, now_us)
+                results = running_rule.take(arrival, attributes, now_us)
         except RefusedError as error:
             subscription.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(subscription)
             self.store.changed(subscription)
-            return [
-                RuleResult("ended", self._clock.time_us, number=running_rule.emitted + 1, values=subscription.failure)
-            ]
+            number = running_rule.emitted + 1
+            return [RuleResult("ended", self._clock.time_us, number=number, values=subscription.failure)]
         subscription.note(arrival, running_rule.skips.latest or running_rule.last_key)
         self.schedule(subscription)
-        return found
+        return results
 
     # Time ------------------------------------------------------------------------------------------------------------
 
@@ -541,9 +536,8 @@ class RuleRunner:
         Call this before the tick. The rules' clock also stops briefly, so that the readings which queued up in the
         sockets meanwhile still count in their period.
         """
-        self._stopped_until_us = max(
-            self._stopped_until_us, self._clock.time_us + length_us + min(self.grace_us, length_us // 2)
-        )
+        until_us = self._clock.time_us + length_us + min(self.grace_us, length_us // 2)
+        self._stopped_until_us = max(self._stopped_until_us, until_us)
         self._step_all(length_us, self._clock.time_us)
 
     def _step_all(self, step_us: int, stalled_us: int | None = None) -> None:
@@ -559,11 +553,9 @@ class RuleRunner:
 
     def running(self) -> Iterator[RuleSubscription[Session]]:
         for session in self._table.sessions.values():
-            yield from (
-                subscription
-                for subscription in session.rule_subscriptions.values()
-                if subscription.running_rule is not None
-            )
+            for subscription in session.rule_subscriptions.values():
+                if subscription.running_rule is not None:
+                    yield subscription
 
     def has_near_timer(self) -> bool:
         """Return whether a rule's timer or a subscription's lifetime may expire within a second."""
@@ -582,28 +574,24 @@ class RuleRunner:
         if self._clock.time_us < self._stopped_until_us:
             return
         self.clock_us = max(self.clock_us, self._clock.time_us - self.grace_us)
-        seen = []
+        to_reschedule = []
         while self._due and self._due[0][0] <= self.clock_us:
             due_us, _, subscription = heappop(self._due)
-            if subscription.running_rule is None or subscription.due_us != due_us:
+            rule = subscription.running_rule
+            if rule is None or subscription.due_us != due_us:
                 continue
             subscription.due_us = None
-            seen.append(subscription)
+            to_reschedule.append(subscription)
             if _is_behind(subscription):
                 continue
             if _may_emit(subscription):
                 self.store.changed(subscription)
-                results = subscription.running_rule.advance(self.clock_us, TIMERS_PER_TICK)
+                results = rule.advance(self.clock_us, TIMERS_PER_TICK)
                 if results:
-                    self.push(
-                        subscription.session,
-                        subscription.number,
-                        results,
-                        has_more=subscription.running_rule.due_us <= self.clock_us,
-                    )
+                    self.push(subscription.session, subscription.number, results, has_more=rule.due_us <= self.clock_us)
             else:
-                subscription.running_rule.hold(self._clock.time_us)
-        for subscription in seen:
+                rule.hold(self._clock.time_us)
+        for subscription in to_reschedule:
             self.schedule(subscription)
         self.forwarders.tick()
 
@@ -613,16 +601,12 @@ class RuleRunner:
 
     def _confirm(self, subscription: RuleSubscription[Session], progress: FoundProgress) -> None:
         """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""
-        if (
-            subscription.running_rule is None
-            or _is_behind(subscription)
-            or is_migrating(subscription)
-            or not _may_emit(subscription)
-        ):
+        rule = subscription.running_rule
+        if rule is None or _is_behind(subscription) or is_migrating(subscription) or not _may_emit(subscription):
             return
         self.store.changed(subscription)
         until_us = min(progress.until_us - self.grace_us, self.clock_us)
-        if results := subscription.running_rule.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
+        if results := rule.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
             self.push(subscription.session, subscription.number, results)
         self.schedule(subscription)
 
@@ -636,29 +620,25 @@ class RuleRunner:
         self.store.listens(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self.grace_us
         for subscription in self.running():
-            if (
-                subscription.running_rule is not None
-                and subscription.recorder is not None
-                and not _is_in_past(subscription)
-            ):
-                subscription.running_rule.pause(begin_us, self._clock.time_us, grace_us)
+            rule = subscription.running_rule
+            if rule is not None and subscription.recorder is not None and not _is_in_past(subscription):
+                rule.pause(begin_us, self._clock.time_us, grace_us)
                 subscription.recorder.drop_steps()
                 self.store.changed(subscription)
                 self.schedule(subscription)
 
     def schedule(self, subscription: RuleSubscription[Session]) -> None:
         """After a rule has run, schedule its next timer and the notices about the readings that it skipped."""
-        if subscription.running_rule is None:
+        rule = subscription.running_rule
+        if rule is None:
             return
         if self.active is not None:
             self.active[subscription] = None
-        if subscription.running_rule.skips.counts:
+        if rule.skips.counts:
             self.notices.collect(subscription)
-        if (
-            subscription.running_rule.timelines or subscription.running_rule.gateways
-        ) and subscription.running_rule.awaited:
+        if (rule.timelines or rule.gateways) and rule.awaited:
             self.forwarders.waiting[subscription] = None
-        due_us = subscription.running_rule.due_us
+        due_us = rule.due_us
         if subscription.due_us is None or due_us < subscription.due_us:
             subscription.due_us = due_us
             self._pushed += 1

@@ -23,7 +23,7 @@ from cluster.messages.relay import SharedRuleSkipped
 from cluster.wire.frames import Skipped
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX, publisher_of
 
-LOOK_MS = 500
+CHECK_MS = 500
 FIRST_INTERVAL_MS, LONGEST_INTERVAL_MS = 60_000, 3_600_000
 ROUTINE = ("cleared", "no_reading", "private")
 """The harmless reasons for skipping a reading. They are counted, but the subscriber is not notified."""
@@ -52,7 +52,7 @@ class SkipNotices:
         self._counters = counters
         self._relay = relay
         self._pending: dict[RuleSubscription[Session], None] = {}
-        self._looked_ms = 0
+        self._checked_ms = 0
 
     def collect(self, subscription: RuleSubscription[Session]) -> None:
         """Move a rule's counts of skipped readings to the metrics and to its next notices."""
@@ -68,22 +68,20 @@ class SkipNotices:
 
     def tick(self) -> None:
         now_ms = self._clock.now_ms
-        if now_ms - self._looked_ms < LOOK_MS:
+        if now_ms - self._checked_ms < CHECK_MS:
             return
-        self._looked_ms = now_ms
+        self._checked_ms = now_ms
         for subscription in list(self._pending):
-            if subscription.query is None or subscription.running_rule is None:
+            if subscription.parsed is None or subscription.running_rule is None:
                 del self._pending[subscription]
                 continue
             if subscription.session.connection is None or subscription.session.greeting is not None:
                 continue  # a durable subscriber gets the notices when it returns
             for reason, notice in subscription.notices.items():
                 if notice.count and now_ms >= notice.due_ms:
-                    rule, has_used = subscription.query.rule, subscription.has_used
-                    self._send(
-                        subscription.session,
-                        Skipped(subscription.number, reason, notice.count, notice.detail, rule, has_used),
-                    )
+                    rule, has_used = subscription.parsed.rule, subscription.has_used
+                    frame = Skipped(subscription.number, reason, notice.count, notice.detail, rule, has_used)
+                    self._send(subscription.session, frame)
                     notice.interval_ms = min(2 * notice.interval_ms or FIRST_INTERVAL_MS, LONGEST_INTERVAL_MS)
                     notice.count, notice.due_ms = 0, now_ms + notice.interval_ms
             if not any(notice.count for notice in subscription.notices.values()):

@@ -74,7 +74,7 @@ class FilterChecker:
             self._out.write(session, frames.Refused(frame.request, "context", reason, None, None))
             return CHECK_US
         rule, merges = (
-            session.rule_subscriptions[frame.number].query if frame.number in session.rule_subscriptions else None,
+            session.rule_subscriptions[frame.number].parsed if frame.number in session.rule_subscriptions else None,
             Work.merges,
         )
         if shared_name(form):  # that form selects the rule's results, so check the filter in the subscription's text

@@ -31,7 +31,7 @@ class Run:
         self.disk = {at: one for at, one in self.disk.items() if at[0] not in removed} | {
             one[:2]: one for one in written
         }
-        moved, self.running_rule = RunningRule(self.running_rule.query, 0), RunningRule(self.running_rule.query, 0)
+        moved, self.running_rule = RunningRule(self.running_rule.parsed, 0), RunningRule(self.running_rule.parsed, 0)
         self.recorder = RuleRecorder(self.running_rule)
         self.recorder.read(sorted(self.disk.values()))
         moved.restore(self.running_rule.encoded())

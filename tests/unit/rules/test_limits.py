@@ -88,7 +88,7 @@ def test_state_that_was_reduced_at_the_limit_is_stored_as_it_is(rule) -> None:
         if number % 40 == 0:
             removed, records = recorder.take()
             disk = {at: one for at, one in disk.items() if at[0] not in removed} | {one[:2]: one for one in records}
-    read = RunningRule(running_rule.query, START_US)
+    read = RunningRule(running_rule.parsed, START_US)
     RuleRecorder(read).read(sorted(disk.values()))
     for row in (*running_rule.rows.values(), *read.rows.values()):
         row.size = 0

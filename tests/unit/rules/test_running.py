@@ -73,7 +73,7 @@ def test_a_condition_that_does_not_hold_takes_no_space() -> None:
     for number in range(100):
         running_rule.take(arrival_of(number, 0, {"a": number, "x": 1}), {"a": number, "x": 1}, 0)
     assert not running_rule.rows
-    assert running_rule.size == RunningRule(running_rule.query, 0).size
+    assert running_rule.size == RunningRule(running_rule.parsed, 0).size
 
 
 @pytest.mark.parametrize(

@@ -47,7 +47,7 @@ def feed(running_rule, seconds):
     """Feed the fold one reading at each of these seconds and return the rule's results."""
     told = []
     for second in seconds:
-        attributes = {"k": "ab"[second % 2], "x": second * 7 % 10} | ({"t": second} if running_rule.query.at else {})
+        attributes = {"k": "ab"[second % 2], "x": second * 7 % 10} | ({"t": second} if running_rule.parsed.at else {})
         told += running_rule.advance((second - 2) * SECOND)
         told += running_rule.take(arrival_of(second, second, attributes), attributes, second * SECOND)
     return told
@@ -83,7 +83,7 @@ def with_one_clock(rule, now_us):
     running_rule.pause(now_us - 60 * SECOND, now_us)
     removed, written = recorder.take()
     disk = {one[:2]: one for one in (*(one for one in saved[rule] if one[0] not in removed), *written)}
-    upgraded = RunningRule(running_rule.query, now_us)
+    upgraded = RunningRule(running_rule.parsed, now_us)
     RuleRecorder(upgraded).read(sorted(disk.values()))
     return upgraded
 

@@ -58,7 +58,7 @@ class SummaryAudience:
 
     def addressed(self, session: Session, chunk: Chunk) -> Chunk:
         """Unpack this session's summaries in a batch of notifications, and remove all other summaries."""
-        own, pieces = self._report_of(session), []
+        own_report, pieces = self._report_of(session), []
         for run, sequence, payload in zip(
             columns.unpack(UINT32, chunk.run),
             columns.unpack(columns.UINT64, chunk.sequence),
@@ -68,8 +68,8 @@ class SummaryAudience:
             if (*chunk.runs[run][:2], sequence) not in self._summaries:
                 pieces.append(payload)
             else:
-                found = unpack(payload) if own else None
-                pieces.append(found[1] if found and found[0] == own else b"")
+                summary = unpack(payload) if own_report else None
+                pieces.append(summary[1] if summary and summary[0] == own_report else b"")
         return _with_payloads(chunk, pieces)
 
     def _report_of(self, session: Session) -> str:
@@ -93,10 +93,7 @@ def has_results(runs: list[tuple[str, int, int]]) -> bool:
 
 
 def takes_results_only(session: Session) -> bool:
-    """Return whether this session runs a rule that consumes the results of other rules.
-
-    Such a rule is a condition defined with `of`.
-    """
+    """Return whether the session runs a condition defined with `of`, which consumes the results of other rules."""
     return session.is_condition and OF_RESULTS in session.subscriptions.held
 
 
@@ -170,8 +167,8 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bo
     if session.permission.names_conditions and not is_shared:
         # The normal form includes the permission, so it names the attribute even if the client's filter does not.
         return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
-    asking, is_whole = _asking(held.normal_form, SHARED_ATTRIBUTE if is_shared else NAME_ATTRIBUTE)
-    return (is_whole or normal_matches(asking, _attributes(payload))) and session.permission.admits(payload)
+    branches, is_whole = _branches_requiring(held.normal_form, SHARED_ATTRIBUTE if is_shared else NAME_ATTRIBUTE)
+    return (is_whole or normal_matches(branches, _attributes(payload))) and session.permission.admits(payload)
 
 
 def _own_filter(session: Session, number: int) -> Tree:
@@ -183,8 +180,8 @@ def _own_filter(session: Session, number: int) -> Tree:
 
 
 @lru_cache(maxsize=1024)
-def _asking(encoded: bytes, attribute: str) -> tuple[NormalForm, bool]:
+def _branches_requiring(encoded: bytes, attribute: str) -> tuple[NormalForm, bool]:
     """Return the filter's `or` branches that require the attribute, and whether every branch requires it."""
     form = decode_normal(encoded)
-    asking = conjunctions_naming(form, attribute)
-    return asking, len(asking) == len(form)
+    branches = conjunctions_naming(form, attribute)
+    return branches, len(branches) == len(form)

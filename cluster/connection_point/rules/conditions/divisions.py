@@ -1,8 +1,7 @@
-"""Gives some keys of a condition's part (`conditions/parts.py`), with their state, to a new part at another connection
-point.
+"""Moves some keys of a condition's part (`conditions/parts.py`) to a new part at another connection point.
 
-To its receiver, the new part is a migrating durable session (`migration/session_receiver.py`). The donor goes through
-these stages:
+To its receiver, the new part is a migrating durable session (`migration/session_receiver.py`). The *donor*, the part
+that gives up the keys and their state, goes through these stages:
 
     bringing   The receiver subscribes for the keys, and buffers their readings. The donor still processes them.
     held       The receiver has confirmed. The coordinator is asked for a view change, which serves as a barrier.
@@ -120,8 +119,8 @@ class _Division:
 
 def buckets_of(session: Session) -> int:
     """Return the buckets whose keys a condition's session processes."""
-    found = next((buckets_in(held.policy) for held in session.subscription_texts.values()), None)
-    return ALL_BUCKETS if found is None else found
+    buckets = next((buckets_in(held.policy) for held in session.subscription_texts.values()), None)
+    return ALL_BUCKETS if buckets is None else buckets
 
 
 class Divisions:
@@ -160,30 +159,32 @@ class Divisions:
 
     def restore(self, recovered: Recovered) -> list[tuple[int, int, DivisionCut]]:
         """Remove the cuts from the rules' stored records, and return them for `resume`."""
-        found = []
+        cuts = []
         for saved in recovered.sessions:
             for number, records in saved.rule_states.items():
-                for place in [place for place, record in enumerate(records) if record[0] == RECORD_KEY]:
-                    found.append(
-                        (saved.session, number, msgspec.msgpack.decode(records.pop(place)[2], type=DivisionCut))
-                    )
-        return found
+                for index in [index for index, record in enumerate(records) if record[0] == RECORD_KEY]:
+                    _, _, encoded = records.pop(index)
+                    cuts.append((saved.session, number, msgspec.msgpack.decode(encoded, type=DivisionCut)))
+        return cuts
 
     def resume(self, cuts: list[tuple[int, int, DivisionCut]], away_since_us: int) -> None:
         """Continue the divisions that were cut before a restart. The rules must have been restored."""
         for session, number, cut in cuts:
             subscription = self._table.sessions[session].rule_subscriptions[number]
             subscription.is_dividing = True
-            self.pending[subscription.session.client_id] = _Division(
-                subscription, cut, "handing", away_since_us=away_since_us
-            )
+            division = _Division(subscription, cut, "handing", away_since_us=away_since_us)
+            self.pending[subscription.session.client_id] = division
 
     # The list of parts ------------------------------------------------------------------------------------------------
 
     def _definition(self, session: Session) -> Definition | None:
         """Return the definition that a condition's session runs, or None if it is obsolete or not known yet."""
-        found = self.definitions.get(part_of(session.client_id)[0])
-        return found if found is not None and found.generation == generation_of(session.as_durable.instance) else None
+        definition = self.definitions.get(part_of(session.client_id)[0])
+        return (
+            definition
+            if definition is not None and definition.generation == generation_of(session.as_durable.instance)
+            else None
+        )
 
     def listed(self, session: Session) -> Part | None:
         """Return the coordinator's entry for a condition's session. A part that is new or used up has none."""
@@ -213,20 +214,13 @@ class Divisions:
                 self._report(definition, "published", part)
         for subscription in session.rule_subscriptions.values():
             subscription.is_part = bool(definition.parts)
-            if (
-                definition.parts
-                or self._threshold is None
-                or why_undivided(definition)
-                or subscription.running_rule is None
-            ):
+            rule = subscription.running_rule
+            if definition.parts or self._threshold is None or why_undivided(definition) or rule is None:
                 subscription.seen = None
                 continue
             # An alarm has no state for a quiet key, so the keys of the readings are counted too.
             seen = subscription.seen = subscription.seen or set()
-            if (
-                max(len(seen), len(subscription.running_rule.rows), len(subscription.running_rule.clocks))
-                >= self._threshold
-            ):
+            if max(len(seen), len(rule.rows), len(rule.clocks)) >= self._threshold:
                 self._report(definition, "large", Part(0, ALL_BUCKETS))
 
     def _report(
@@ -248,16 +242,11 @@ class Divisions:
             return
         if subscription is None or subscription.running_rule is None or _is_replaying(subscription, or_behind=False):
             return
-        count = max(
-            1,
-            own.bit_count()
-            * KEYS_AT_ONCE
-            // max(1, len(subscription.running_rule.rows), len(subscription.running_rule.clocks)),
-        )
+        keys = max(1, len(subscription.running_rule.rows), len(subscription.running_rule.clocks))
+        count = max(1, own.bit_count() * KEYS_AT_ONCE // keys)  # about this many buckets hold KEYS_AT_ONCE keys
         part = Part(proposal.number, first_buckets(proposal.buckets, min(count, own.bit_count())), proposal.donor)
-        division = self.pending[client_id] = _Division(
-            subscription, DivisionCut(part, proposal.slot, self._changes.number())
-        )
+        cut = DivisionCut(part, proposal.slot, self._changes.number())
+        division = self.pending[client_id] = _Division(subscription, cut)
         self._advance(division)
 
     def cancel(self) -> None:
@@ -288,11 +277,8 @@ class Divisions:
         """Cut at most one division in a round."""
         for division in self.pending.values():
             subscription = division.subscription
-            if (
-                division.stage == "flushed"
-                and subscription.running_rule is not None
-                and not _is_replaying(subscription, or_behind=True)
-            ):
+            is_ready = division.stage == "flushed" and subscription.running_rule is not None
+            if is_ready and not _is_replaying(subscription, or_behind=True):
                 self._cut(division)
                 self._out.append(Again())
                 return
@@ -323,7 +309,7 @@ class Divisions:
             part=replace(part, position=durable.queue.next - 1),
             session=_encode(state),
             marks=[(*origin, upto) for origin, upto in marks.items() if upto],
-            running_rule=self._rule_runner.divide(subscription, part.buckets, _numbers_ahead(part)),
+            rule_state=self._rule_runner.divide(subscription, part.buckets, _numbers_ahead(part)),
         )
         policy = part_policy(buckets_of(session) & ~part.buckets)
         durable.save_subscription(number, durable.subscriptions[number]._replace(policy=policy))
@@ -357,9 +343,8 @@ class Divisions:
             )
             division.away_since_us = None
             self._save(division)
-        rule_states = _encode(
-            {subscription.number: MovedRule(RuleStatus(edits=subscription.edits), cut.rule_state, [])}
-        )
+        moved = MovedRule(RuleStatus(edits=subscription.edits), cut.rule_state, [])
+        rule_states = _encode({subscription.number: moved})
         message = TransferSession(
             cut.handover, division.client_id, cut.session, _encode({}), _encode([]), cut.marks, rule_states
         )

@@ -46,9 +46,7 @@ PERMISSIONS_KEPT = 8
 
 def receives_at(session: Session, definition: Definition, number: int) -> str:
     """Return the receive permission under which a condition's session has computed the result `number`."""
-    changes = [
-        change for subscription in session.rule_subscriptions.values() for change in subscription.edits.permissions
-    ]
+    changes = [change for rule in session.rule_subscriptions.values() for change in rule.edits.permissions]
     if not changes:
         return definition.first_receives or definition.receives
     return next((receives for first, receives in reversed(changes) if first <= number), UNRESTRICTED)
@@ -95,21 +93,20 @@ class ConditionEdits:
         replay = session.subscriptions.replays.get(subscription.number)
         if replay is not None and not replay.is_live:
             return True  # the edit follows the replay, for which the changes of other conditions must not wait
-        filter, query = _subscription_of(definition)
-        assert query is not None, "a condition has a rule"
-        running = subscription.filter, subscription.running_rule.query.text, receives_at(session, definition, NEVER)
-        if running != (filter, query.text, _audience_of(definition)) and can_carry(
-            subscription.running_rule.query, query
-        ):
+        filter, parsed = _subscription_of(definition)
+        assert parsed is not None, "a condition has a rule"
+        rule = subscription.running_rule
+        running = subscription.filter, rule.parsed.text, receives_at(session, definition, NEVER)
+        if running != (filter, parsed.text, _audience_of(definition)) and can_carry(rule.parsed, parsed):
             if not may_change or self._rule_runner.away_since_us or is_migrating(subscription) or self._moves(session):
                 return False
-            if len(subscription.running_rule.rows) > KEYS_AT_ONCE:
+            if len(rule.rows) > KEYS_AT_ONCE:
                 raise RefusedError(f"an edit keeps the state of at most {KEYS_AT_ONCE:,} keys in each part")
-            keys = self._converted.get(self._clock.now_ms, 0) + len(subscription.running_rule.rows)
+            keys = self._converted.get(self._clock.now_ms, 0) + len(rule.rows)
             if keys > KEYS_AT_ONCE:
                 return False
             self._converted = {self._clock.now_ms: keys}
-            subscription = self._apply(subscription, definition, filter, query)
+            subscription = self._apply(subscription, definition, filter, parsed)
         if subscription.edits.recheck_until_us == NEVER:
             if session.subscriptions.unanswered:
                 return False
@@ -118,7 +115,7 @@ class ConditionEdits:
         return True
 
     def _apply(
-        self, former: RuleSubscription[Session], definition: Definition, filter: str, query: ParsedRule
+        self, former: RuleSubscription[Session], definition: Definition, filter: str, parsed: ParsedRule
     ) -> RuleSubscription[Session]:
         assert former.running_rule is not None, "the rule is running"
         session, number, durable = former.session, former.number, former.session.as_durable
@@ -126,24 +123,22 @@ class ConditionEdits:
         normal_form, admits, keeps_history = held.normal_form, None, True
         if filter != former.filter:
             normal_form = encode_normal(read_filter(filter, self._limits).normal_form)
-            admits, keeps_history = (
-                partial(evaluate, accepted_tree(filter)),
-                not combines_devices(former.running_rule.query),
-            )
+            admits = partial(evaluate, accepted_tree(filter))
+            keeps_history = not combines_devices(former.running_rule.parsed)
             recheck_until_us = NEVER
         receives = receives_at(session, definition, NEVER)
         # Another permission has another audience: the former one needs the alarms' ends, and the new one their starts.
         restates = receives != _audience_of(definition)
         if restates and filter != former.filter:
             keeps_history &= restricted_attributes(definition.receives) <= per_attributes(definition)
-        state = CarriedState(former.running_rule, query, self._clock.time_us, admits, keeps_history=keeps_history)
+        state = CarriedState(former.running_rule, parsed, self._clock.time_us, admits, keeps_history=keeps_history)
 
         past = split_past(held.filter)[1]
-        text = f"{filter}then {query.text} {'' if past is None else past.text}".rstrip()
+        text = f"{filter}then {parsed.text} {'' if past is None else past.text}".rstrip()
         durable.save_subscription(number, held._replace(filter=text))
         self._changes.renew(session, number, normal_form)
         self._rule_runner.close(session, number)
-        subscription = self._rule_runner.begin(session, number, filter, query)
+        subscription = self._rule_runner.begin(session, number, filter, parsed)
         assert subscription.running_rule is not None, "it has just begun"
         note = "the condition has stopped" if definition.is_stopped else "the condition was changed"
         ends, starts = state.load(subscription.running_rule, note=note, restates=restates)
