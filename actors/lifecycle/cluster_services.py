@@ -117,7 +117,7 @@ class ClusterServices:
                     await step()
                     reported = ""
                 except Exception as error:  # a failed task must not end the coordinator
-                    if reported != (reported := str(error)):
+                    if reported != (reported := str(error)):  # log a repeated error only once
                         log.warning("%s; retrying", error, exc_info=not isinstance(error, KittiwakeError))
                 await asyncio.sleep(pause_s)
 
@@ -215,7 +215,6 @@ class ClusterServices:
             await run_until_cancelled(supervised_pipeline(self._config, log.warning))
 
     async def _serve_page(self) -> None:
-        """Run the web process until cancelled."""
         from actors.web.child import web_child
         from actors.web.listening import USUAL_PORT
 

@@ -81,26 +81,23 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
                 run = await _running(store, DEAD_S) or await _start(store, config, policy, fresh, progress, say)
                 if replace and run is not None and await _replace(store, config, policy, run, progress, say):
                     run = None
-        if run is not None:
+        if run is not None:  # the cluster was running already, and has not been replaced
             if fresh:
                 raise KittiwakeError(f"cluster {config.name!r} is running: `kittiwake stop` must precede --fresh")
             say(Info(f"attached to the running cluster {config.name!r}"))
-            for line in _changes(run, config, policy, await _reloaded_settings(config, run)):
+            for line in _change_warnings(run, config, policy, await _reloaded_settings(config, run)):
                 say(line)
         progress.step("waiting until the cluster serves")
-        broker = await _serving(config)
-        if (
-            run is not None
-            and (running := (await broker.status()).get("coordinator"))
-            and running.get("release") != RELEASE
-        ):
-            other = (
+        broker = await _wait_until_serving(config)
+        running = None if run is None else (await broker.status()).get("coordinator")
+        if running and running.get("release") != RELEASE:
+            message = (
                 f"NOT UPGRADED: the cluster runs {running.get('release', 'an earlier release')}, not {RELEASE}. "
                 "`kittiwake up --replace` upgrades it if ray.address names a second Ray cluster with this release"
             )
             if replace:
-                raise KittiwakeError(other)
-            say(other)
+                raise KittiwakeError(message)
+            say(message)
         await wait_for_receivers(broker.admin, say)
         return broker
     finally:
@@ -176,7 +173,7 @@ async def _replace(
         join_output(config).close()
         replacement = Replacement(config, run_id(bytes.fromhex(old.secret)))
         await asyncio.to_thread(kill_actors)  # those of a command that was killed
-        for is_last in (False, True):
+        for is_last_attempt in (False, True):
             try:
                 await start_cluster(ray, config, [], False, policy, None, progress, [SINKS], replacement)
                 break
@@ -187,7 +184,7 @@ async def _replace(
                 if not is_stop_requested(store, old) and read_lease(store.postgres).run == replacement.predecessor:
                     say("NOT REPLACED: the running cluster has not been changed")
                     raise
-                if is_last or not replacement.is_switching:
+                if is_last_attempt or not replacement.is_switching:
                     await _discard_start(store)
                     say("NOT SERVING: the old cluster has stopped; correct the error, and run `kittiwake up`")
                     raise
@@ -237,7 +234,7 @@ async def _reloaded_settings(config: Config, run: RunFile) -> dict[str, Any]:
     return settings
 
 
-def _changes(run: RunFile, config: Config, policy: ScalingPolicy | None, settings: dict[str, Any]) -> list[str]:
+def _change_warnings(run: RunFile, config: Config, policy: ScalingPolicy | None, settings: dict[str, Any]) -> list[str]:
     """Return a warning if the running cluster has other `settings` or another scaling policy."""
     running = settings.pop(POLICY, None) or run.policy
     keys = list(changed_keys(settings, msgspec.to_builtins(config)))
@@ -254,7 +251,7 @@ def _changes(run: RunFile, config: Config, policy: ScalingPolicy | None, setting
     ]
 
 
-async def _serving(config: Config) -> Broker:
+async def _wait_until_serving(config: Config) -> Broker:
     deadline = time.monotonic() + config.ray.start_timeout_s
     while True:
         try:
@@ -280,7 +277,7 @@ async def stop_detached(config: Config, say: Callable[[str], None]) -> None:
         if not await _wait_for_stop(store, run):
             say("no coordinator has finished the shutdown; ending the remaining processes through Ray")
             async with launch_lock(store):
-                if (now := read_record(store)) is not None and now.secret == run.secret:
+                if (record := read_record(store)) is not None and record.secret == run.secret:
                     delete_record(store, run)
                     await _kill_remains(config, say)
     forget_run_file(config)
@@ -289,11 +286,11 @@ async def stop_detached(config: Config, say: Callable[[str], None]) -> None:
 async def _wait_for_stop(store: SharedStore, run: RunFile) -> bool:
     """Wait while a coordinator is stopping the cluster, and return whether it has finished."""
     begun_s = changed_s = time.monotonic()
-    seen = None
-    while (now := await asyncio.to_thread(read_record, store)) is not None and now.secret == run.secret:
+    last_lease = None
+    while (record := await asyncio.to_thread(read_record, store)) is not None and record.secret == run.secret:
         lease = await asyncio.to_thread(read_lease, store.postgres)
-        if lease != seen:
-            seen, changed_s = lease, time.monotonic()
+        if lease != last_lease:  # the coordinator is alive as long as its lease changes
+            last_lease, changed_s = lease, time.monotonic()
         timeout_s = LAST_STEPS_S if lease.released else DEAD_S
         if time.monotonic() > min(changed_s + timeout_s, begun_s + STOPPING_S):
             return False

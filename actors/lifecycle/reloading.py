@@ -72,11 +72,8 @@ class Outcome(NamedTuple):
         restart = [f"NOT APPLIED, needs a restart: {listed(self.needs_restart)}"] if self.needs_restart else []
         if any(key.startswith("layers.") for key in self.needs_restart):
             restart.append("`kittiwake scale` changes the size of a layer without a restart")
-        return [
-            Info(f"reloaded {path}: {applied if self.applied or restart else 'no changes'}"),
-            *restart,
-            *self.problems,
-        ]
+        summary = applied if self.applied or restart else "no changes"
+        return [Info(f"reloaded {path}: {summary}"), *restart, *self.problems]
 
 
 def listed(keys: list[str], most: int = 50) -> str:
@@ -177,7 +174,7 @@ def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
     restart = [key for key in plan.restart if key not in (POLICY, "autoscaler")]
     if policy["metrics_interval_s"] != running["metrics_interval_s"]:  # every slice reports at that interval
         return plan._replace(restart=[*restart, POLICY])
-    return Plan(plan.config, plan.live + [POLICY] * (policy != running), restart, policy)
+    return Plan(plan.config, plan.live + ([POLICY] if policy != running else []), restart, policy)
 
 
 async def plan_reload(cluster: Config, path: str) -> Plan:
@@ -204,7 +201,7 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
         logging.getLogger("kittiwake").warning("%s", warning)
     admin = admin_of(await asyncio.to_thread(run_file_of, cluster), config=cluster)
     values = values_by_key(msgspec.to_builtins(plan.config)) | {POLICY: plan.policy}
-    edited = await _generations(admin, plan)
+    generations_before = await _generations(admin, plan)
     # The sinks have their own file, which keeps their secrets out of the coordinator's state.
     state = await admin.configuration({key: values.get(key) for key in plan.live if not key.startswith("sinks.")})
     if not cluster.is_detached:
@@ -214,14 +211,13 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
         revision = await asyncio.to_thread(request_reload, cluster, plan.config.sinks)
         if not await wait_for_start(admin, revision):
             problems.append(NOT_STARTED)
-    deadline_s = asyncio.get_running_loop().time() + APPLY_S
-    while (waiting := await _waiting_for(admin, cluster, state["version"])) and (
-        asyncio.get_running_loop().time() < deadline_s
-    ):
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + APPLY_S
+    while (waiting := await _waiting_for(admin, cluster, state["version"])) and loop.time() < deadline_s:
         await asyncio.sleep(POLL_S)
     problems += [f"not yet in effect after {APPLY_S:g} s: {listed(waiting)}"] if waiting else []
     for name, generation in (await _generations(admin, plan)).items():
-        if warning := restart_warning(name, edited.get(name), generation):
+        if warning := restart_warning(name, generations_before.get(name), generation):
             logging.getLogger("kittiwake").warning("%s", warning)
     return Outcome(plan.live, plan.restart, problems)
 
@@ -301,7 +297,7 @@ async def reloading(
             run = msgspec.structs.replace(read_run_file(cluster), file=file)
             started = msgspec.convert(run.settings, Config)
             write_run_file(started, run)
-            tasks.append(asyncio.create_task(_follow(started, run, file, update_page)))
+            tasks.append(asyncio.create_task(_follow_reloads(started, run, file, update_page)))
     loop.add_signal_handler(signal.SIGHUP, on_hangup)
     try:
         yield
@@ -326,7 +322,7 @@ async def _reload_on(hangup: asyncio.Event, cluster: Config, path: str | None, r
             report(line)
 
 
-async def _follow(
+async def _follow_reloads(
     started: Config, run: RunFile, file: ConfigFile, update_page: Callable[[Config], Awaitable[None]] | None
 ) -> None:
     admin, seen = admin_of(run, config=started), None

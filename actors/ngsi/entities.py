@@ -81,13 +81,13 @@ class Entities:
         else:
             named = (one for id in query.ids for one in self._by_id.get((service, id), {}).values())
             candidates = sorted(named, key=lambda one: one.created_us)
-        found: list[Entity] = []
+        matches: list[Entity] = []
         async for entity in in_turns(candidates):
-            if len(found) == most:
+            if len(matches) == most:
                 break
             if may_read(permission, entity) and query.matches(entity):
-                found.append(entity)
-        return found
+                matches.append(entity)
+        return matches
 
     async def change(
         self,
@@ -105,20 +105,20 @@ class Entities:
             target: Has exactly one service path.
             update_for: Returns the update, given the current entity. A new entity has a `created_us` of 0.
             creates: Whether to create the entity if it does not exist.
-            turn: The turn that the changes of one request share.
+            turn: The time slice on the event loop that the changes of one request share.
         """
         turn = turn or Turn()
         async with self._locks.setdefault((target.service, target.id), asyncio.Lock()):
             await turn.wait()
             await self._storage.verify()
-            entity = self._to_change(permission, target, creates)
+            entity = self._entity_to_change(permission, target, creates)
             update, now_us = update_for(entity), self._storage.now_us()
             change, skipped = apply_as(permission, self._payloads, entity, update, now_us)
             if change is not None:
                 await self._publish(replace(change, correlator=correlator), entity, permission.user, now_us, turn)
             return change, skipped
 
-    def _to_change(self, permission: Permission, target: Target, creates: bool) -> Entity:
+    def _entity_to_change(self, permission: Permission, target: Target, creates: bool) -> Entity:
         candidates = self._candidates(target)
         known = [one for one in candidates if may_read(permission, one) or may_change(permission, one)]
         entity = _only(known, target)
@@ -126,6 +126,7 @@ class Entities:
             if not creates:
                 raise _not_found(target)
             new = Entity(target.service, target.paths[0], target.type or DEFAULT_TYPE, target.id, {})
+            # The entity may exist although this user cannot see it. It must then be refused, not overwritten.
             entity = next((one for one in candidates if one.type == new.type), new)
         if entity.created_us and not may_change(permission, entity):
             raise NgsiError(f"permission: this user may not change the entity {target}", "Forbidden")

@@ -14,14 +14,7 @@ from actors.ngsi.entities import Target
 from actors.ngsi.request import JSON, TEXT, Call, Route, decode_json
 from cluster.helpers.turns import Turn, in_turns
 from cluster.ngsi.changes import Action, Update
-from cluster.ngsi.entity import (
-    DEFAULT_TYPE,
-    Attribute,
-    Entity,
-    parse_attribute,
-    parse_attributes,
-    parse_entity,
-)
+from cluster.ngsi.entity import DEFAULT_TYPE, Attribute, Entity, parse_attribute, parse_attributes, parse_entity
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.query import Expression, Fields, Query, Selector
 from cluster.ngsi.rendering import rendered, selected, type_summaries
@@ -69,16 +62,16 @@ class Notified(Fields, frozen=True):
 
 
 async def list_entities(call: Call) -> web.Response:
-    given = call.request.query
+    parameters = call.request.query
     ids, types = call.names("id"), call.names("type")
     if len(ids) * len(types) > BATCH_MAX:
         raise NgsiError(f"id and type have more than {BATCH_MAX} combinations")
     selectors = [
-        Selector(id, given.get("idPattern", None if id else ".*"), type, given.get("typePattern"))
+        Selector(id, parameters.get("idPattern", None if id else ".*"), type, parameters.get("typePattern"))
         for id in ids or (None,)
         for type in types or (None,)
     ]
-    query = Query(call.paths, selectors, Expression(*map(given.get, _CONDITIONS)))
+    query = Query(call.paths, selectors, Expression(*map(parameters.get, _CONDITIONS)))
     return await _query(call, query, _names(call, "attrs"), _names(call, "metadata"))
 
 
@@ -90,13 +83,13 @@ async def batch_query(call: Call) -> web.Response:
 
 async def _query(call: Call, query: Query, attrs: Sequence[str], metadata: Sequence[str]) -> web.Response:
     order, end = query.order(call.names("orderBy")), call.window().stop
-    most = None if order or "count" in call.options else end
-    found = await call.entities.search(call.permission, call.service, query, most)
+    limit = None if order or "count" in call.options else end  # sorting and counting need all matches
+    entities = await call.entities.search(call.permission, call.service, query, limit)
     for key, reverse in order:
-        keys = [key(one) async for one in in_turns(found)]
-        found = [found[at] for at in sorted(range(len(found)), key=keys.__getitem__, reverse=reverse)]
+        keys = [key(one) async for one in in_turns(entities)]
+        entities = [entities[at] for at in sorted(range(len(entities)), key=keys.__getitem__, reverse=reverse)]
         await asyncio.sleep(0)
-    return await call.page(found, lambda one: rendered(one, selected(one, attrs), call.form, metadata))
+    return await call.page(entities, lambda one: rendered(one, selected(one, attrs), call.form, metadata))
 
 
 async def get_entity(call: Call) -> web.Response:
@@ -193,10 +186,8 @@ async def put_value(call: Call) -> web.Response:
 
     def update_for(entity: Entity) -> Update:
         name, old = _attribute(call, entity)
-        attribute = parse_attribute(
-            name, {"type": old.type, "value": value, "metadata": msgspec.to_builtins(old.metadata)}
-        )
-        return _update(call, "update", {name: attribute})
+        fields = {"type": old.type, "value": value, "metadata": msgspec.to_builtins(old.metadata)}
+        return _update(call, "update", {name: parse_attribute(name, fields)})
 
     return await _change_one(call, update_for)
 

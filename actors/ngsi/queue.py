@@ -67,7 +67,8 @@ class Queue(Destination):
         self._consumer: Consumer | None = None
         self._task: asyncio.Task[None] | None = None
         self._sent: dict[tuple[int, float], dict[str, str]] = {}
-        """The finished subscriptions, with any error, of the latest failed notifications by position and time."""
+        """For each notification that awaits a retry, by position and time: the subscriptions that the retry skips.
+        Each subscription's id maps to its permanent error, or to "" if it has received the notification."""
 
     @property
     def lost(self) -> int:
@@ -174,7 +175,7 @@ class Queue(Destination):
         except DeliveryError as error:
             failures = trigger.statistics.record_failure(str(error), subscriptions.storage.now_us())
             is_gone = isinstance(error, DestinationGoneError)
-            if is_gone or failures > (notify.max_fails_limit or failures):
+            if is_gone or (notify.max_fails_limit and failures > notify.max_fails_limit):
                 await subscriptions.deactivate(trigger, f"{failures} failures in a row; the last: {error}")
             if is_gone:  # the consumer would pause the whole queue
                 raise UndeliverableError(str(error)) from error

@@ -81,9 +81,9 @@ class Call:
 
     def storable(self, value: T) -> T:
         """Return a part of the body, unless it is too large to be stored. Validating it would take much longer."""
-        most = self.subscriptions.config.client_limits.string_bytes
-        if len(self.body) > most and (size := len(msgspec.json.encode(value))) > most:
-            reason = f"an entity or subscription takes {size} bytes as JSON, the limit is {most}"
+        limit = self.subscriptions.config.client_limits.string_bytes
+        if len(self.body) > limit and (size := len(msgspec.json.encode(value))) > limit:
+            reason = f"an entity or subscription takes {size} bytes as JSON, the limit is {limit}"
             raise NgsiError(reason, "RequestEntityTooLarge")
         return value
 
@@ -104,9 +104,9 @@ class Call:
             name, _, parameters = entry.partition(";")
             text = parameters.partition("q=")[2].partition(";")[0]
             quality = float(text) if text.replace(".", "", 1).isdecimal() else 1.0
-            found = next((one for one in types if name in (one, "*/*", f"{one.partition('/')[0]}/*")), None)
-            if found is not None and quality > best_quality:
-                best, best_quality = found, quality
+            match = next((one for one in types if name in (one, "*/*", f"{one.partition('/')[0]}/*")), None)
+            if match is not None and quality > best_quality:
+                best, best_quality = match, quality
         if best is None:
             raise NgsiError(f"the Accept header must allow {' or '.join(types)}", "NotAcceptable")
         return best

@@ -91,7 +91,7 @@ class Server:
             except SupersededError:
                 raise
             except KittiwakeError:
-                if self._storage.writer.closed:
+                if self._storage.writer.closed:  # raise the reason; other failures are retried in the next round
                     await self._storage.verify()
             await asyncio.sleep(USERS_AGE_S)
 
@@ -127,7 +127,7 @@ class Server:
         def finished(task: asyncio.Task[web.Response]) -> None:
             self._pending.release(user, size)
             self._updates.remove(task)
-            if budget is not None:
+            if budget is not None:  # the size of a batch is known only now, and one publication is charged already
                 budget.publish(call.weight - 1, 0, self._storage.now_us() // 1000)
             if not task.cancelled():
                 task.exception()  # after a timeout, nothing else retrieves it
@@ -184,23 +184,22 @@ _CORRELATOR_KEY: Final = web.RequestKey("correlator", str)
 @web.middleware
 async def _as_ngsi_response(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Turn a failure into an NGSI error, and add `Fiware-Correlator` to every response."""
-    given = _CORRELATOR.match(request.headers.get("Fiware-Correlator", ""))
-    request[_CORRELATOR_KEY] = correlator = given[0] if given else str(uuid.uuid4())
+    match = _CORRELATOR.match(request.headers.get("Fiware-Correlator", ""))
+    request[_CORRELATOR_KEY] = correlator = match[0] if match else str(uuid.uuid4())
     try:
         response = await handler(request)
     except web.HTTPException as error:
-        reason = (
-            f"there is no route {request.method} {request.path[:256]!r}" if error.status in (404, 405) else error.text
-        )
+        has_no_route = error.status in (404, 405)
+        reason = f"there is no route {request.method} {request.path[:256]!r}" if has_no_route else error.text
         response = _error_response(NgsiError(reason or "", _HTTP_ERRORS.get(error.status, "BadRequest")))
         if allowed := error.headers.get("Allow"):
             response.headers["Allow"] = allowed
     except HttpError as error:
         response = _error_response(NgsiError(str(error), _HTTP_ERRORS.get(error.status, "BadRequest")))
+    except NgsiError as error:
+        response = _error_response(error)
     except KittiwakeError as error:
-        response = _error_response(
-            error if isinstance(error, NgsiError) else NgsiError(str(error), "ServiceUnavailable")
-        )
+        response = _error_response(NgsiError(str(error), "ServiceUnavailable"))
     response.headers["Fiware-Correlator"] = correlator
     return response
 

@@ -1,4 +1,4 @@
-"""Stores the NGSI server's records in the cluster, as retained publications with replacing keys.
+"""Stores the NGSI server's records in the cluster, as retained messages with replacing keys.
 
 Replacing keys have no compare-and-set, so one server must be the only writer. Its client has a fixed id and a durable
 session: a second server takes the session over, which ends the first. A server that was disconnected at that moment
@@ -46,7 +46,7 @@ class Storage:
         self.token = secrets.token_hex(8)
         self.has_stored_token = False
         self._is_superseded = False
-        self._verified = 0
+        self._verified_reconnections = 0
         self._verifying = asyncio.Lock()
         self._last_us = 0
 
@@ -59,12 +59,12 @@ class Storage:
         """Return the value of `attribute` in each record that has it. Other clients' publications are ignored."""
         while True:
             async with self.connect(f"/load-{secrets.token_hex(4)}") as client:
-                found = await (await client.subscribe(f"{attribute} is string", initial="valid")).caught_up()
+                records = await (await client.subscribe(f"{attribute} is string", initial="valid")).caught_up()
                 if not client.reconnections:  # otherwise a record may have been missed or repeated
                     break
-        own = [str(one.attributes[attribute]) for one in found if one.publisher == self.writer.client_id]
-        if len(own) < len(found):
-            log.warning("ignoring %d publications with %s from other clients", len(found) - len(own), attribute)
+        own = [str(one.attributes[attribute]) for one in records if one.publisher == self.writer.client_id]
+        if len(own) < len(records):
+            log.warning("ignoring %d publications with %s from other clients", len(records) - len(own), attribute)
         return own
 
     async def verify(self) -> None:
@@ -78,12 +78,12 @@ class Storage:
                 if error.code == "taken_over":
                     raise SupersededError("another `kittiwake ngsi` has taken over") from error
                 raise
-        while self._verified != self.writer.reconnections:
+        while self._verified_reconnections != self.writer.reconnections:
             async with self._verifying:
                 count = self.writer.reconnections
-                if self._verified != count:
+                if self._verified_reconnections != count:
                     await self._check_token()
-                self._verified = count
+                self._verified_reconnections = count
 
     async def _check_token(self) -> None:
         if self.has_stored_token and await self.load(WRITER) != [self.token]:
@@ -100,7 +100,7 @@ class Storage:
             raise NgsiError(f"the cluster cannot store this: {error.reason}", code) from error
 
     async def reserve(self, key: str, valid_for: float, user: str) -> None:
-        """Store a placeholder for a new record, or raise NgsiError at the limit for retained publications.
+        """Store a placeholder for a new record, or raise NgsiError at the limit for retained messages.
 
         The cluster delivers a publication even if it cannot retain it, but accepts a replacement at that limit.
         """

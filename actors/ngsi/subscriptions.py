@@ -104,9 +104,9 @@ class Subscriptions:
         if permission.receives == "none":
             raise NgsiError("permission: this user receives nothing", "Forbidden")
         async with self._changing:
-            most = permission.limits.subscriptions
-            if most is not None and len(self._owned(permission.user)) >= most:
-                raise NgsiError(f"this user has {most} subscriptions, the role's limit", "NoResourcesAvailable")
+            limit = permission.limits.subscriptions
+            if limit is not None and len(self._owned(permission.user)) >= limit:
+                raise NgsiError(f"this user has {limit} subscriptions, the role's limit", "NoResourcesAvailable")
             id, now_us = secrets.token_hex(12), self.storage.now_us()
             subscription = Subscription(id, service, paths, permission.user, caller.guest, now_us, definition)
             await self._put(replace(subscription, identity=permission.identity), None)
@@ -166,6 +166,7 @@ class Subscriptions:
         self.triggers.check_capacity(trigger)
         await self.storage.verify()
         name = self._queue_for(subscription)
+        # The first queue takes new notifications. The earlier queues stay, because they may still hold some.
         trigger.subscription = replace(subscription, queues=tuple(dict.fromkeys((name, *subscription.queues))))
         try:
             if name not in self._queues:
@@ -182,20 +183,22 @@ class Subscriptions:
         others = [one for one in self._owned(subscription.owner) if one.id != subscription.id]
         if subscription.queues and all(one.queues[0] != subscription.queues[0] for one in others):
             return subscription.queues[0]
-        alike = (
+        same_endpoint = (
             one.queues[0]
             for one in others
             if one.service == subscription.service and one.definition.notification.endpoint == endpoint
         )
-        # The broker gives each start of a name its own share of the durable sessions (`sharer_of`).
-        return next(alike, f"{hashlib.sha256(subscription.owner.encode()).hexdigest()[:8]}.{secrets.token_hex(6)}")
+        # The name's prefix stands for the owner, who thereby gets its own share of the durable sessions (`sharer_of`).
+        return next(
+            same_endpoint, f"{hashlib.sha256(subscription.owner.encode()).hexdigest()[:8]}.{secrets.token_hex(6)}"
+        )
 
     async def _open_queue(self, name: str, subscription: Subscription) -> None:
         permission = self._permission_of(subscription)
-        most = None if permission is None else permission.limits.durable_sessions
-        held = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
-        if most is not None and held >= most:
-            raise NgsiError(f"this user has {most} endpoints, the role's durable_sessions", "NoResourcesAvailable")
+        limit = None if permission is None else permission.limits.durable_sessions
+        queue_count = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
+        if limit is not None and queue_count >= limit:
+            raise NgsiError(f"this user has {limit} endpoints, the role's durable_sessions", "NoResourcesAvailable")
         self._queues[name] = Queue(name, self)
         try:
             await self._queues[name].open()
@@ -230,14 +233,14 @@ class Subscriptions:
 
     async def matching(self, change: Change, now_us: int, turn: Turn) -> list[Trigger]:
         """Return the subscriptions that want the change, and whose owners may read the entity."""
-        found, entity = [], change.entity
+        triggers, entity = [], change.entity
         known: dict[str, bool] = {}
-        for one in self.triggers.candidates(entity):
+        for trigger in self.triggers.candidates(entity):
             await turn.wait()
-            is_wanted = one.is_armed(now_us) and one.wants(change)
-            if is_wanted and self.may_receive(one, entity, known) and one.matches(entity, now_us):
-                found.append(one)
-        return found
+            is_wanted = trigger.is_armed(now_us) and trigger.wants(change)
+            if is_wanted and self.may_receive(trigger, entity, known) and trigger.matches(entity, now_us):
+                triggers.append(trigger)
+        return triggers
 
     @contextlib.contextmanager
     def triggered(

@@ -65,9 +65,9 @@ class Caller:
     @property
     def scope(self) -> Hashable:
         """A key for cached answers. It differs between users, and changes with a user's permission."""
-        one, guest = self.permission, self.session and self.session.login.guest
-        rights = one.receives, one.past, one.defines, one.acknowledges
-        return self.has_users, one.user, one.identity, guest, one.role, rights
+        permission, guest = self.permission, self.session and self.session.login.guest
+        rights = permission.receives, permission.past, permission.defines, permission.acknowledges
+        return self.has_users, permission.user, permission.identity, guest, permission.role, rights
 
     @property
     def view_id(self) -> str:

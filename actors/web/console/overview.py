@@ -167,7 +167,7 @@ def _by_reason(losses: Counter[tuple[str, int, int]]) -> Counter[str]:
 
 
 def _verdict_findings(status: ClusterStatus) -> Iterator[Document]:
-    """Yield the faults of the verdict, then its warnings, and one for each failing sink that it still excuses."""
+    """Yield the health verdict's faults and warnings, then a warning for each failing sink that is not yet a fault."""
     faults, sinks = faults_in(status), status.get("sinks", {})
     letters = sum(one.get("counters", {}).get("dead_letters", 0) for one in status["members"])
     are_of_sinks = letters <= sum(row.get("dead_letters", 0) for row in sinks.values())
@@ -207,10 +207,7 @@ def _slice_findings(status: ClusterStatus) -> Iterator[Document]:
 
 
 def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
-    """Yield a warning for each connection point that restarted between the two samples.
-
-    No counter records the messages that a restart loses.
-    """
+    """Warn of each connection point that restarted between two samples, because no counter records what that loses."""
     for slot, incarnation in earlier.incarnations.items():
         if incarnation is not None and now.incarnations.get(slot) not in (None, incarnation):
             missed = "Its clients without a durable session have missed what came meanwhile."
@@ -233,10 +230,7 @@ def _client_findings(clients: ClientList | None, losses: Counter[str]) -> Iterat
 
 
 def _layer(layer: str, status: ClusterStatus, rates: Rates) -> Document:
-    """Return the console's summary of one layer and its processes.
-
-    At most SLICES_SHOWN processes are included. Those that are not serving are preferred, then the busiest.
-    """
+    """Summarise a layer and up to SLICES_SHOWN of its slices, preferring those that do not serve, then the busiest."""
     slices = [
         {
             "slot": member["slot"],
@@ -285,8 +279,7 @@ def _operation(operation: OperationStatus) -> Document:
     }
 
 
-def _because(layer: Document) -> str:
-    """Return the autoscaler's reason for resizing a layer."""
+def _resize_reason(layer: Document) -> str:
     shapes = [stage["reason"] for stage in layer["stages"] if stage["name"] == "grid" and stage["blocked"] is None]
     return str(shapes[0] if shapes else layer["why_not_less" if layer["target"] > layer["size"] else "why_not_more"])
 
@@ -302,7 +295,7 @@ def _decision(entry: Document) -> Document:
         )
     else:
         text = f"no change: {decision['held']}" if decision["held"] else "all sizes stay"
-    because = [_because(one) for one in changed]
+    because = [_resize_reason(one) for one in changed]
     return {
         "at_s": entry["since_s"],
         "what": text.capitalize(),

@@ -91,7 +91,8 @@ async def pages_backwards(
     log = await asyncio.to_thread(open_output, config)
     if log is None:
         return
-    stops = {slot: min((before or {}).get(slot, there.next), there.next) for slot, there in log.slots().items()}
+    stops = {slot: min((before or {}).get(slot, span.next), span.next) for slot, span in log.slots().items()}
+    # Each slot is unread below its stop. Continue in the slot whose last unread segment is the newest.
     while unread := [one for slot, stop in stops.items() for one in log.segments(slot, None, stop)[-1:]]:
         newest = max(unread, key=lambda segment: segment.time_last_us)
         slot, row_bytes = newest.slot, max(newest.memory // newest.rows, 1)
@@ -114,14 +115,14 @@ async def read_row(config: Config, slot: int, offset: int) -> tuple[SeenPublicat
 
 
 async def _read(log: Log, slot: int, offsets: range) -> list[SeenPublication]:
-    found = []
+    page = []
     async for table in tables_of(log, slot, offsets, _COLUMNS):
         publishers, sequences = table["publisher"].to_pylist(), table["sequence"].to_pylist()
         rows = [(slot, offset) for offset in table["offset"].to_pylist()]
         times = microseconds_in(table, "time_accepted")
         publications = map(SeenPublication, attributes_in(table), publishers, sequences, times, rows)
-        found += [one async for one in in_turns(publications)]
-    return found
+        page += [one async for one in in_turns(publications)]
+    return page
 
 
 def _text(value: Value) -> str:

@@ -77,10 +77,7 @@ class _Find(Body):
 
 
 class _Why(Body):
-    """The body of a request to explain why a publication was or was not delivered.
-
-    The publication is a `row` of the output log or a pasted `line`. The subscriber is optional.
-    """
+    """Asks why a publication, either a `row` of the matched output or a pasted `line`, did or did not arrive."""
 
     row: tuple[Offset, Offset] | None = None
     line: str = ""
@@ -121,10 +118,10 @@ class _Console:
             "about": Route(self._about, for_all=True),
             "overview": Route(lambda *_: watch.cluster()),
             "size": Route(lambda *_: watch.size()),
-            "clients": Route(lambda _, asked: watch.clients(asked.prefix, asked.order), _Clients),
+            "clients": Route(lambda _, body: watch.clients(body.prefix, body.order), _Clients),
             "payloads": Route(lambda *_: watch.payloads()),
-            "try": Route(lambda _, asked: trying.tried(asked.text, site.config, self._sample), _Try),
-            "find": Route(lambda _, asked: why.find(asked.text, asked.before, site.config), _Find),
+            "try": Route(lambda _, body: trying.tried(body.text, site.config, self._sample), _Try),
+            "find": Route(lambda _, body: why.find(body.text, body.before, site.config), _Find),
             "why": Route(self._why, _Why),
             **HealthScreen(watch, {"devices": self._devices.summary, "alarms": self._alarms.summary}).routes,
             **SinksScreen(site.config, watch).routes,
@@ -187,8 +184,8 @@ class _Console:
             document = await route.serve(request, caller)
         finally:
             self._pending -= Counter([caller.name])
-        is_stale = not route.changes and time.monotonic() - begun_s >= SLOW_S
-        if is_stale and (await self._access.admit(_token(request))).scope != scope:
+        is_slow_query = not route.changes and time.monotonic() - begun_s >= SLOW_S
+        if is_slow_query and (await self._access.admit(_token(request))).scope != scope:
             raise Forbidden("this user's permission has just changed; try again")
         return document
 
@@ -220,17 +217,17 @@ class _Console:
     async def _sample(self) -> list[SeenPublication]:
         return await self._watch.answers.get("sample", lambda: trying.last_publications(self._config), SAMPLE_KEPT_S)
 
-    async def _why(self, _: Caller, asked: _Why) -> Document:
-        if (row := asked.row) is None:
-            publication, recipients = why.pasted(asked.line, self._config), None
+    async def _why(self, _: Caller, body: _Why) -> Document:
+        if (row := body.row) is None:
+            publication, recipients = why.pasted(body.line, self._config), None
         else:
             publication, recipients = await self._watch.answers.get(row, lambda: read_row(self._config, *row), 30)
         document: Document = {"publication": publication.shown()}
         if recipients is not None:
             document |= {"recipients": recipients.clients[:RECIPIENTS_SHOWN], "matched_for": len(recipients.clients)}
-        if asked.client:
+        if body.client:
             document["way"] = await why.way_to(
-                self._watch.admin(), self._config, publication, recipients, asked.client, asked.number
+                self._watch.admin(), self._config, publication, recipients, body.client, body.number
             )
         return document
 

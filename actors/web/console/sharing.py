@@ -86,29 +86,29 @@ class UserViews(Generic[V]):
 
     def of(self, caller: Caller) -> V:
         """Return the caller's view, and open it if necessary. Raises Unavailable at the limit."""
-        one = self._views.get(caller.scope)
-        if one is not None and one.task.done():
-            log.error("the console reopens a view of %r", caller.name, exc_info=one.task.exception())
+        entry = self._views.get(caller.scope)
+        if entry is not None and entry.task.done():
+            log.error("the console reopens a view of %r", caller.name, exc_info=entry.task.exception())
             del self._views[caller.scope]
-            one = None
-        if one is None:
+            entry = None
+        if entry is None:
             if len(self._views) >= VIEWS_MAX and not caller.is_operator:
                 raise Unavailable("too many users have the console open; try again in a minute")
             view = self._open_view(caller)
-            one = self._views[caller.scope] = _OpenView(view, caller, asyncio.create_task(view.run()))
-        one.caller.session, one.used_s = caller.session, time.monotonic()  # it reconnects with the newest secret
-        return one.view
+            entry = self._views[caller.scope] = _OpenView(view, caller, asyncio.create_task(view.run()))
+        entry.caller.session, entry.used_s = caller.session, time.monotonic()  # it reconnects with the newest secret
+        return entry.view
 
     async def run(self) -> None:
         """Close the idle views until cancelled, and then all."""
         try:
             while True:
                 await asyncio.sleep(IDLE_S / 4)
-                for scope, one in list(self._views.items()):
-                    if time.monotonic() - one.used_s > IDLE_S:
+                for scope, entry in list(self._views.items()):
+                    if time.monotonic() - entry.used_s > IDLE_S:
                         self._views.pop(scope).task.cancel()
         finally:
-            await _cancel([one.task for one in self._views.values()])
+            await _cancel([entry.task for entry in self._views.values()])
 
 
 async def _cancel(tasks: Collection[asyncio.Future[Any]]) -> None:

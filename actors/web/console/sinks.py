@@ -71,23 +71,23 @@ class SinksScreen:
             for name, own in by_sink.items()
         }
 
-    async def _test(self, caller: Caller, asked: SinkName) -> Document:
-        await self._check(caller, asked.name)
-        settings = (await asyncio.to_thread(sinks_in_use, self._config)).get(asked.name)
+    async def _test(self, caller: Caller, body: SinkName) -> Document:
+        await self._check(caller, body.name)
+        settings = (await asyncio.to_thread(sinks_in_use, self._config)).get(body.name)
         if settings is None:
-            raise RejectedError(f"the sink {asked.name!r} has just been removed")
+            raise RejectedError(f"the sink {body.name!r} has just been removed")
         try:
             async with asyncio.timeout(TEST_S):
                 payload = AttributePacker().pack(msgspec.json.decode(EXAMPLE))
-                return {"text": await send_example(self._config, asked.name, settings, payload)}
+                return {"text": await send_example(self._config, body.name, settings, payload)}
         except TimeoutError:
             raise KittiwakeError(f"the destination has not answered within {TEST_S:g} s") from None
 
-    async def _resend(self, caller: Caller, asked: SinkName) -> Document:
-        await self._check(caller, asked.name)
+    async def _resend(self, caller: Caller, body: SinkName) -> Document:
+        await self._check(caller, body.name)
         async with self._resending:  # two operators at once would send each letter twice
             try:
-                lines = await asyncio.to_thread(list, letters_of(self._config, sink=asked.name))
+                lines = await asyncio.to_thread(list, letters_of(self._config, sink=body.name))
                 outcomes = await resend_letters(self._watch.admin(), lines)
             finally:
                 self._watch.answers.discard("letters")

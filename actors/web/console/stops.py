@@ -60,7 +60,7 @@ def way_of(
     if traced is not None:
         return traced
     subscription = subscription_in(why)
-    if subscription is not None and why["matches"] and not publication.reaches(_names(subscription)):
+    if subscription is not None and why["matches"] and not publication.reaches(_filter_attributes(subscription)):
         if publication.publisher == SERVER_CLIENT_ID:
             return Way("matched", "ended", "It is a record of the NGSI server. No other client receives those.")
         return Way("matched", "ended", "It is the result of a condition. Only filters that name `condition` get those.")
@@ -75,8 +75,7 @@ def subscription_in(why: WhyAnswer) -> SubscriptionFacts | None:
     return why["subscriber"]["subscription"] if "subscriber" in why else None
 
 
-def _names(subscription: SubscriptionFacts) -> set[str]:
-    """Return the attribute names that the subscription's filter uses."""
+def _filter_attributes(subscription: SubscriptionFacts) -> set[str]:
     form = decode_normal(base64.b64decode(subscription["normal_form"]))
     return {atom.attribute for conjunction in form for atom in conjunction if not isinstance(atom, GeoAtom)}
 
@@ -121,25 +120,22 @@ def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str
     """Return the delivery status of a publication that was not logged as a match for this subscription."""
     subscription = subscription_in(why)
     asked_us = 0 if subscription is None else subscription["asked_us"] or 0
-    is_later = asked_us > publication.accepted_us
+    subscribed_later = asked_us > publication.accepted_us
     if client_id in recipients.clients:
-        if subscription is None or is_later or why["matches"]:
+        if subscription is None or subscribed_later or why["matches"]:
             text = "It matched for an earlier session or subscription of this client. The rest is not remembered."
             return Way("queued", "unknown", text)
         return Way("matched", "ended", "This filter does not hold for it. It matched another one of this client.")
-    if (subscription is None or is_later) and any(name.startswith("?") for name in recipients.clients):
+    if (subscription is None or subscribed_later) and any(name.startswith("?") for name in recipients.clients):
         return Way("matched", "unknown", "It matched for a client whose id was not recorded, which may be this one.")
-    if is_later and why["matches"]:
+    if subscribed_later and why["matches"]:
         seconds = (asked_us - publication.accepted_us) / 1e6
         return Way("matched", "ended", f"It was published {seconds:,.3f} s before the client asked for this filter.")
     return Way("matched", "ended", _mismatch(why) or "The filter holds now, but was not in force at the time.")
 
 
 def _by_verdict(publication: SeenPublication, why: WhyAnswer) -> Way:
-    """Return the delivery status of a publication that the operator entered by hand.
-
-    Such a publication has no row in the output log.
-    """
+    """Return the delivery status of a pasted publication, which has no row in the matched output."""
     verdict = why["delivery"] or {"code": "", "detail": ""}
     code, detail, mismatch = verdict["code"], verdict["detail"], _mismatch(why)
     if code == "rejected":
@@ -163,11 +159,8 @@ def _mismatch(why: WhyAnswer) -> str:
     if "subscriber" not in why:
         return "No client with this id is logged in."
     if why["subscriber"]["subscription"] is None:
-        return (
-            "The client has no such subscription."
-            if why["subscriber"]["subscriptions"]
-            else "The client has no subscription."
-        )
+        has_others = why["subscriber"]["subscriptions"]
+        return "The client has no such subscription." if has_others else "The client has no subscription."
     if why["permission"] is not None and not why["permission"]["holds"]:
         return f"The client's user may receive only: {why['permission']['receives']}."
     return "" if why["matches"] else "The filter does not hold for it."

@@ -35,9 +35,7 @@ LIVE_FRAME_S: Final = 0.25
 
 
 def read_text(text: str, config: Config) -> tuple[Filter, ParsedRule | None]:
-    """Parse a subscription, as text or JSON, into its filter and rule under the cluster's limits. Raises
-    FilterError.
-    """
+    """Parse a subscription's text or JSON into its filter and rule, under the cluster's limits. Raises FilterError."""
     limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
     spelling, rule = read_subscription(text, limits)
     if not spelling.startswith("{"):

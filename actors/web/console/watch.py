@@ -74,9 +74,8 @@ class ClusterWatch:
             # Each request makes the connection points scan their sessions, so ask for all sinks of a user at once.
             ids = {row["client_id"] for row in rows.values() if "client_id" in row}
             for prefix in {f"{one.partition('/')[0]}/{SESSION_PREFIX}" for one in ids}:
-                queued |= {
-                    one["client_id"]: one["waiting"] for one in (await self._clients(prefix, "waiting"))["clients"]
-                }
+                for client in (await self._clients(prefix, "waiting"))["clients"]:
+                    queued[client["client_id"]] = client["waiting"]
         return [row | {"name": name, "queued": queued.get(row.get("client_id", ""))} for name, row in rows.items()]
 
     async def cluster(self) -> Document:

@@ -26,10 +26,7 @@ from cluster.readings.envelope import read_publication
 
 FOUND_MAX = 20
 SEARCH_S = 2.0
-"""Time limit for one search of the output log.
-
-A search that reaches the limit returns a position from which it can be continued.
-"""
+"""Time limit for one search of the matched output. The search then returns a position from which to continue."""
 COMMAND_CHARACTERS: Final = 4_000
 
 
@@ -41,10 +38,8 @@ def pasted(line: str, config: Config) -> SeenPublication:
         raise RejectedError("the publisher's id is not valid Unicode")
     if bool(read.publisher) != (0 < read.sequence < 1 << 64):
         raise RejectedError("a publisher and its sequence, from 1 on, name a publication together; one is missing")
-    packed = AttributePacker(Limits(attributes=limits.attributes, string_bytes=limits.string_bytes)).pack(
-        read.attributes
-    )
-    return SeenPublication(msgspec.msgpack.decode(packed), read.publisher, read.sequence)
+    packer = AttributePacker(Limits(attributes=limits.attributes, string_bytes=limits.string_bytes))
+    return SeenPublication(msgspec.msgpack.decode(packer.pack(read.attributes)), read.publisher, read.sequence)
 
 
 async def find(text: str, before: Mapping[int, int], config: Config) -> Document:
@@ -56,35 +51,35 @@ async def find(text: str, before: Mapping[int, int], config: Config) -> Document
         FilterError, RejectedError: The text is invalid.
         OutputError: The output cannot be read.
     """
-    given = pasted(text, config) if text.lstrip().startswith("{") else None
-    parsed, rule = read_text(text if given is None and text.strip() else "true", config)
+    wanted = pasted(text, config) if text.lstrip().startswith("{") else None
+    parsed, rule = read_text(text if wanted is None and text.strip() else "true", config)
     if rule is not None:
         raise FilterError("a search takes a filter without a rule behind 'then'")
     found: list[SeenPublication] = []
     stopped, examined, until_s = dict(before), 0, math.inf
 
-    def answer(go_on: Mapping[int, int] | None) -> Document:
+    def answer(resume_at: Mapping[int, int] | None) -> Document:
         shown = [one.shown(parsed.attributes) for one in sorted(found, key=lambda one: -one.accepted_us)]
-        return {"found": shown, "examined": examined, "before": go_on, "pasted": given and given.shown()}
+        return {"found": shown, "examined": examined, "before": resume_at, "pasted": wanted and wanted.shown()}
 
     async for page, _ in pages_backwards(config, before):
-        until_s = min(until_s, time.monotonic() + SEARCH_S)
+        until_s = min(until_s, time.monotonic() + SEARCH_S)  # the time counts from the first page
         async for publication in in_turns(page):
             assert publication.row is not None, "it comes from the output"
             slot, offset = publication.row
             stopped[slot] = offset
             examined += 1
-            if parsed.matches(publication.attributes) if given is None else _is_same(given, publication):
+            if parsed.matches(publication.attributes) if wanted is None else _is_same(wanted, publication):
                 found.append(publication)
             if len(found) >= FOUND_MAX or time.monotonic() > until_s:
                 return answer(stopped)
     return answer(None)
 
 
-def _is_same(given: SeenPublication, row: SeenPublication) -> bool:
-    if given.publisher and (given.publisher, given.sequence) != (row.publisher, row.sequence):
+def _is_same(wanted: SeenPublication, row: SeenPublication) -> bool:
+    if wanted.publisher and (wanted.publisher, wanted.sequence) != (row.publisher, row.sequence):
         return False
-    return given.attributes == row.attributes
+    return wanted.attributes == row.attributes
 
 
 async def way_to(
@@ -131,10 +126,7 @@ async def _likeliest(
 
 
 def _distance(text: str, publication: SeenPublication, config: Config) -> tuple[float, int]:
-    """Measure how far a filter is from matching a publication.
-
-    Returns the number of predicates that prevent a match, and how many of those could not be evaluated.
-    """
+    """Return how many of a filter's predicates prevent a match, and how many of those could not be evaluated."""
     try:
         failing = read_text(text, config)[0].explain(publication.attributes).to_change()
     except FilterError:  # the text is truncated, or uses context variables

@@ -42,18 +42,21 @@ class Audience:
             for path in FOLDER.glob("words/*.json")
         }
 
-    def start_of(self, one: Notification) -> AlarmResult | None:
+    def start_of(self, notification: Notification) -> AlarmResult | None:
         """Return what is stored of a result that starts an alarm, or None if it is about a ranking."""
-        if (result := result_of(one)) is None or "since" not in one.attributes:
+        if (result := result_of(notification)) is None or "since" not in notification.attributes:
             return None
-        result = for_map(result, one, self._columns, self._quantities)
+        result = for_map(result, notification, self._columns, self._quantities)
         station = result.station and result.station[:KEY_CHARACTERS]
-        return result._replace(key=result.key[:KEY_CHARACTERS], station=station, payload=_shortened(one._payload))
+        return result._replace(
+            key=result.key[:KEY_CHARACTERS], station=station, payload=_shortened(notification._payload)
+        )
 
     def may_see(self, owner: Owner, start: AlarmResult) -> bool:
         settings = self._settings
         if settings.conditions is not None and start.condition not in settings.conditions:
             return False
+        # `web.login` may have changed since the phone registered, and may now exclude this kind of owner.
         if settings.login == ("none" if owner.user else "required") or self.is_removed(owner):
             return False
         permission = self._gate.permission(owner.user or settings.user, owner.guest, MAP_CLIENT)
@@ -69,32 +72,37 @@ class Audience:
     def is_removed(self, owner: Owner) -> bool:
         return self._gate.has_removed(owner.user, owner.identity)
 
-    def selector(self, start: AlarmResult, one: Notification) -> Callable[[Phone], bool]:
+    def selector(self, start: AlarmResult, notification: Notification) -> Callable[[Phone], bool]:
         """Return a test of whether a phone has chosen this alarm and may see it."""
-        may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=one._payload)))
-        lat, lon = (one.attributes.get(name) for name in (self._columns.latitude, self._columns.longitude))
+        may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=notification._payload)))
+        lat, lon = (notification.attributes.get(name) for name in (self._columns.latitude, self._columns.longitude))
         # Only a station's position is on the map. A few circles would reveal any other, so it must not count.
-        place = None
+        position = None
         if start.station and isinstance(lat, int | float) and isinstance(lon, int | float):
-            place = (lat, lon) if abs(lat) <= 90 and abs(lon) <= 360 else None
+            position = (lat, lon) if abs(lat) <= 90 and abs(lon) <= 360 else None
 
         def selects(phone: Phone) -> bool:
             station, circle = phone.choice.station, phone.choice.circle
             if (station is not None and station[:KEY_CHARACTERS] != start.station) or not may_see(phone.owner):
                 return False
-            return circle is None or place is None or metres_between(circle.lat, circle.lon, *place) <= circle.metres
+            return (
+                circle is None or position is None or metres_between(circle.lat, circle.lon, *position) <= circle.metres
+            )
 
         return selects
 
     def message(self, phone: Phone, alarms: list[PushedAlarm]) -> dict[str, object]:
-        """Return the message about one alarm, the count of several, or for none, whether the phone gets alarms."""
+        """Return the message that describes one alarm, or counts several.
+
+        Without alarms, the message confirms that notifications work, or asks an owner whose login is revoked to log in.
+        """
         words = self._words.get(phone.choice.language, self._words["en"])
         if not alarms and self.is_revoked(phone.owner):
             return {"tag": "revoked", "title": words["push.revoked"]}
         if not alarms:
             return {"tag": "test", "title": words["push.works"]}
         if len(alarms) > 1:
-            ended = [one.tag for one in alarms if one.ended_s]
+            ended = [alarm.tag for alarm in alarms if alarm.ended_s]
             title = words["push.many"].format(count=len(alarms), active=len(alarms) - len(ended))
             return {"tag": f"from-{alarms[0].tag}", "title": title, "closes": ended[:TAGS_MAX]}
         start, ended_s = alarms[0].start, alarms[0].ended_s
@@ -120,6 +128,7 @@ def _shortened(payload: bytes) -> bytes:
     sizes = {name: len(name) + len(value) for name, value in values.items()}
     per = bytes(values.get(PER_ATTRIBUTE, b"")).decode(errors="replace").split("\n")
     needed = {SCOPE_ATTRIBUTE, PER_ATTRIBUTE, "condition", *per}
+    # The needed attributes come first, unless they are very large, and then the others from short to long.
     names = sorted(values, key=lambda name: (name not in needed or sizes[name] > PAYLOAD_BYTES // 4, sizes[name]))
     totals = accumulate(sizes[name] for name in names)
     return msgspec.msgpack.encode({name: values[name] for name in names if next(totals) <= PAYLOAD_BYTES})

@@ -48,7 +48,7 @@ class _Host:
 
     attempts: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
     retries: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
-    accepted_s: float = -math.inf
+    accepted_s: float = -math.inf  # when it last accepted a message, on the monotonic clock
 
 
 @dataclass(slots=True)
@@ -62,6 +62,7 @@ class _Recipient:
     failing_s: float | None = None
     """Since when every attempt has failed."""
     burst: int = 0
+    """The number of messages sent in the period that ends at `burst_ends_s`."""
     burst_ends_s: float = -math.inf
 
 
@@ -75,9 +76,9 @@ class PushOutbox(Destination):
         self._progress = progress
         self._tasks = tasks
         self._recipients: dict[str, _Recipient] = {}  # by endpoint
-        self._taken = bytearray(with_reserve(PHONES_MAX))  # 1 for each place that a phone has
+        self._used_places = bytearray(with_reserve(PHONES_MAX))  # 1 at each `Phone.place` that is in use
         self._quota = Quota(PHONES_MAX)
-        self._networks: Counter[str] = Counter()  # of the phones without a login
+        self._networks: Counter[str] = Counter()  # the number of anonymous phones by `Phone.network`
         self._hosts: defaultdict[str | None, _Host] = defaultdict(_Host)
         self._alarms: dict[str, PushedAlarm] = {}  # by tag, oldest first
         self._serials = count(1)
@@ -90,12 +91,12 @@ class PushOutbox(Destination):
         self._serials = count(max([0, *(one.serial for one in phones), *(one.serial for one in alarms)]) + 1)
         by_place = {one.place: self._add_phone(one) async for one in in_turns(phones)}
         async for alarm in in_turns(alarms):
-            self._alarms[alarm.tag], place = alarm, -1
+            self._alarms[alarm.tag], place = alarm, -1  # count each phone's waiting messages again
             while (place := alarm.states.find(WAITING, place + 1)) >= 0:
                 if place in by_place and alarm.state_of(by_place[place].phone):
                     by_place[place].waiting += 1
-                else:
-                    self._settle(alarm, place, NOT_CHOSEN)
+                else:  # the phone has been deleted
+                    self._set_state(alarm, place, NOT_CHOSEN)
         async for one in in_turns(by_place.values()):
             self._wake(one)
 
@@ -129,7 +130,7 @@ class PushOutbox(Destination):
         user = phone.owner.user
         if (not user and self._networks[phone.network] >= per_network) or not self._quota.take(user):
             raise RefusedError("the limit of phones is reached, in total or for this address", code="limit")
-        self._quota.release(user)
+        self._quota.release(user)  # this is only a check; `_count_phone` takes the share
 
     def put(self, phone: Phone, per_network: int) -> None:
         """Add a phone or change its choice. Raises RefusedError."""
@@ -139,7 +140,7 @@ class PushOutbox(Destination):
         if known is None or (owner, known.address) != (phone.owner, phone.address):
             self.check_space(phone, per_network)
             self.delete(phone.address.endpoint)
-            phone.place, phone.serial = self._taken.index(0), next(self._serials)
+            phone.place, phone.serial = self._used_places.index(0), next(self._serials)
             known = self._add_phone(phone).phone
         elif (known.owner, known.choice) == (phone.owner, phone.choice):
             return
@@ -147,30 +148,30 @@ class PushOutbox(Destination):
         self.records.unsaved[Phone][known.place] = known
 
     def delete(self, endpoint: str) -> None:
-        if (one := self._recipients.pop(endpoint, None)) is None:
+        if (recipient := self._recipients.pop(endpoint, None)) is None:
             return
-        for alarm in self._waiting_for(one):
-            self._finish(one, alarm, NOT_CHOSEN)
-        if one.task is not None:
-            one.task.cancel()
-        self._count(one.phone, -1)
-        self.records.unsaved[Phone][one.phone.place] = None
+        for alarm in self._waiting_for(recipient):
+            self._finish(recipient, alarm, NOT_CHOSEN)
+        if recipient.task is not None:
+            recipient.task.cancel()
+        self._count_phone(recipient.phone, -1)
+        self.records.unsaved[Phone][recipient.phone.place] = None
 
     async def check_owners(self) -> None:
         """Delete the phones of removed users, and send a last message to those whose login is revoked."""
         async for endpoint in in_turns(list(self._recipients)):
-            if (one := self._recipients.get(endpoint)) and self.audience.is_removed(one.phone.owner):
+            if (recipient := self._recipients.get(endpoint)) and self.audience.is_removed(recipient.phone.owner):
                 self.delete(endpoint)
-            elif one and one.task is None and self.audience.is_revoked(one.phone.owner):
-                one.task = self._tasks.create_task(self._drain(one))
+            elif recipient and recipient.task is None and self.audience.is_revoked(recipient.phone.owner):
+                recipient.task = self._tasks.create_task(self._drain(recipient))
 
     def _add_phone(self, phone: Phone) -> _Recipient:
         self.delete(endpoint := phone.address.endpoint)  # a crash can leave the record of a previous owner
-        self._count(phone, 1)
+        self._count_phone(phone, 1)
         return self._recipients.setdefault(endpoint, _Recipient(phone, self._hosts[URL(endpoint).host]))
 
-    def _count(self, phone: Phone, change: int) -> None:
-        self._taken[phone.place] += change
+    def _count_phone(self, phone: Phone, change: int) -> None:
+        self._used_places[phone.place] += change
         self._quota.release(phone.owner.user, -change)
         self._networks[phone.network] += 0 if phone.owner.user else change
         if not self._networks[phone.network]:
@@ -182,12 +183,12 @@ class PushOutbox(Destination):
         return alarm_of(notification)
 
     async def write(self, batch: Sequence[Notification]) -> int:
-        (one,) = batch
-        if (name := alarm_of(one)) is None:
+        (result,) = batch
+        if (name := alarm_of(result)) is None:
             return SKIPPED
         async with self._adding:
             self.records.verify()
-            is_added = await self._add(self.records.digest(name), one)
+            is_added = await self._add(self.records.digest(name), result)
         if is_added and self._full_s is None:
             await self.save()
         return 1 if is_added else SKIPPED
@@ -201,12 +202,14 @@ class PushOutbox(Destination):
             return False
         selects = self.audience.selector(start, result) if is_start else lambda _: False
         # A phone that shows the former message, or has yet to get it, needs the one that replaces it.
-        carried, chosen = (WAITING, SENT) if active else (WAITING,), []
-        async for one in in_turns(list(self._recipients.values())):
-            if selects(one.phone) or (former and former.state_of(one.phone) in carried):
-                chosen.append(one)
+        needs_update, chosen = (WAITING, SENT) if active else (WAITING,), []
+        async for recipient in in_turns(list(self._recipients.values())):
+            if selects(recipient.phone) or (former and former.state_of(recipient.phone) in needs_update):
+                chosen.append(recipient)
         # Nothing is awaited from here until the new record has replaced the former one.
-        chosen = [one for one in chosen if self._recipients.get(one.phone.address.endpoint) is one]
+        chosen = [
+            recipient for recipient in chosen if self._recipients.get(recipient.phone.address.endpoint) is recipient
+        ]
         self._discard(tag)
         if not chosen:
             return former is not None
@@ -214,33 +217,33 @@ class PushOutbox(Destination):
             sent = (key for key, alarm in self._alarms.items() if WAITING not in alarm.states)
             self._discard(next(sent, next(iter(self._alarms))))
             self._record_loss(f"over {ALARMS_MAX:,} alarms are active or waiting; the phones get no more news of one")
-        states = bytearray(max(one.phone.place for one in chosen) + 1)
-        for one in chosen:
-            states[one.phone.place] = WAITING
-            one.waiting += 1
+        states = bytearray(max(recipient.phone.place for recipient in chosen) + 1)
+        for recipient in chosen:
+            states[recipient.phone.place] = WAITING
+            recipient.waiting += 1
         alarm = PushedAlarm(tag, start, None if is_start else result.at, states, next(self._serials))
         self._alarms[tag] = self.records.unsaved[PushedAlarm][tag] = alarm
-        async for one in in_turns(chosen):
-            self._wake(one)
+        async for recipient in in_turns(chosen):
+            self._wake(recipient)
         return True
 
     def _discard(self, tag: str) -> None:
         if alarm := self._alarms.pop(tag, None):
             self.records.unsaved[PushedAlarm][tag] = None
-            for one in self._recipients.values() if WAITING in alarm.states else ():
-                one.waiting -= alarm.state_of(one.phone) == WAITING
+            for recipient in self._recipients.values() if WAITING in alarm.states else ():
+                recipient.waiting -= alarm.state_of(recipient.phone) == WAITING
 
-    def _waiting_for(self, one: _Recipient) -> list[PushedAlarm]:
+    def _waiting_for(self, recipient: _Recipient) -> list[PushedAlarm]:
         """Return a phone's waiting alarms, oldest first. They are usually the newest, so the search starts there."""
-        found = (alarm for alarm in reversed(self._alarms.values()) if alarm.state_of(one.phone) == WAITING)
-        return list(islice(found, one.waiting))[::-1]
+        alarms = (alarm for alarm in reversed(self._alarms.values()) if alarm.state_of(recipient.phone) == WAITING)
+        return list(islice(alarms, recipient.waiting))[::-1]
 
-    def _finish(self, one: _Recipient, alarm: PushedAlarm, state: int) -> None:
+    def _finish(self, recipient: _Recipient, alarm: PushedAlarm, state: int) -> None:
         if self._alarms.get(alarm.tag) is alarm:  # otherwise it was replaced during the request
-            one.waiting -= 1
-            self._settle(alarm, one.phone.place, state)
+            recipient.waiting -= 1
+            self._set_state(alarm, recipient.phone.place, state)
 
-    def _settle(self, alarm: PushedAlarm, place: int, state: int) -> None:
+    def _set_state(self, alarm: PushedAlarm, place: int, state: int) -> None:
         alarm.states[place] = state
         self.records.unsaved[PushedAlarm][alarm.tag] = alarm
         if alarm.ended_s and WAITING not in alarm.states:
@@ -253,33 +256,33 @@ class PushOutbox(Destination):
 
     # Delivery
 
-    def _wake(self, one: _Recipient) -> None:
-        if one.waiting and one.task is None:
-            one.task = self._tasks.create_task(self._drain(one))
+    def _wake(self, recipient: _Recipient) -> None:
+        if recipient.waiting and recipient.task is None:
+            recipient.task = self._tasks.create_task(self._drain(recipient))
 
-    async def _drain(self, one: _Recipient) -> None:
+    async def _drain(self, recipient: _Recipient) -> None:
         policy = FailurePolicy(1, RETRY_S, random.random, GIVE_UP_S)
-        if time.monotonic() >= one.burst_ends_s:
-            one.burst = 0
-        while one.waiting or self.audience.is_revoked(one.phone.owner):
-            if one.burst >= BURST:
-                await asyncio.sleep(max(0, one.burst_ends_s - time.monotonic()))
-            async with one.host.retries if one.failing_s else one.host.attempts:
+        if time.monotonic() >= recipient.burst_ends_s:
+            recipient.burst = 0
+        while recipient.waiting or self.audience.is_revoked(recipient.phone.owner):
+            if recipient.burst >= BURST:
+                await asyncio.sleep(max(0, recipient.burst_ends_s - time.monotonic()))
+            async with recipient.host.retries if recipient.failing_s else recipient.host.attempts:
                 await self._turn.wait()
-                delay_s = await self._attempt(one, policy)
+                delay_s = await self._attempt(recipient, policy)
             await asyncio.sleep(delay_s)
-        one.task = one.failing_s = None
+        recipient.task = recipient.failing_s = None
 
-    async def _attempt(self, one: _Recipient, policy: FailurePolicy) -> float:
+    async def _attempt(self, recipient: _Recipient, policy: FailurePolicy) -> float:
         """Send a phone's next message, and return the delay before the following attempt."""
-        phone, alarms = one.phone, []
-        for alarm in self._waiting_for(one):
+        phone, alarms = recipient.phone, []
+        for alarm in self._waiting_for(recipient):
             if not self.audience.may_see(phone.owner, alarm.start):
-                self._finish(one, alarm, NOT_CHOSEN)
+                self._finish(recipient, alarm, NOT_CHOSEN)
                 self._progress.skipped += 1
                 continue
             alarms.append(alarm)
-            if one.burst < BURST:
+            if recipient.burst < BURST:  # beyond the limit, one message counts all the waiting alarms
                 break
         if not alarms and not self.audience.is_revoked(phone.owner):
             return 0.0
@@ -290,7 +293,7 @@ class PushOutbox(Destination):
             return 0.0
         except DeliveryError as error:
             now_s = time.monotonic()
-            one.failing_s = one.failing_s or now_s
+            recipient.failing_s = recipient.failing_s or now_s
             decision = policy.failed(error.failure, 1, now_s, error.retry_after_s)
             if not decision.is_dead_letter:
                 self._progress.record_failure(f"sink {PUSH_SINK}", error)
@@ -298,20 +301,20 @@ class PushOutbox(Destination):
             if alarms:  # resending a dead letter would notify all phones again, so the loss is only counted
                 start = alarms[0].start
                 self._record_loss(f"a phone has missed {start.condition} ({start.key}): {error}", len(alarms))
-            if now_s - one.failing_s >= GIVE_UP_S and one.host.accepted_s > one.failing_s:
-                self._progress.dropped += max(0, one.waiting - len(alarms))
+            if now_s - recipient.failing_s >= GIVE_UP_S and recipient.host.accepted_s > recipient.failing_s:
+                self._progress.dropped += max(0, recipient.waiting - len(alarms))
                 self.delete(phone.address.endpoint)  # the service works for others, so this subscription is broken
                 return 0.0
         else:
             policy.accepted(1)
-            one.host.accepted_s, one.failing_s = time.monotonic(), None
-            if one.host.accepted_s >= one.burst_ends_s:
-                one.burst, one.burst_ends_s = 0, one.host.accepted_s + BURST_S
-            one.burst += 1
+            recipient.host.accepted_s, recipient.failing_s = time.monotonic(), None
+            if recipient.host.accepted_s >= recipient.burst_ends_s:
+                recipient.burst, recipient.burst_ends_s = 0, recipient.host.accepted_s + BURST_S
+            recipient.burst += 1
             self._progress.delivered += 1
             self._progress.last_success = time.time()
         for alarm in alarms:
-            self._finish(one, alarm, SENT)
+            self._finish(recipient, alarm, SENT)
         if not alarms and self.audience.is_revoked(phone.owner):  # the owner may have logged in during the request
             self.delete(phone.address.endpoint)
         return 0.0

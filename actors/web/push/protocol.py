@@ -85,5 +85,5 @@ class PushSender:
 
 def encrypt(plain: bytes, address: PushAddress, key: ec.EllipticCurvePrivateKey, salt: bytes) -> bytes:
     """Return a request's body. The key and the salt must be new for each message."""
-    theirs, auth = (base64.urlsafe_b64decode(one + "==") for one in (address.p256dh, address.auth))
-    return bytes(http_ece.encrypt(plain, salt=salt, private_key=key, dh=theirs, auth_secret=auth))
+    browser_key, auth = (base64.urlsafe_b64decode(one + "==") for one in (address.p256dh, address.auth))
+    return bytes(http_ece.encrypt(plain, salt=salt, private_key=key, dh=browser_key, auth_secret=auth))

@@ -1,6 +1,6 @@
 """Stores the phones and their alarms in the cluster, like the console's acknowledgements.
 
-The records are encrypted, because the matched output may keep them, and they hold keys and the places of people.
+The records are encrypted, because the matched output may keep them, and they hold keys and people's locations.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class PushedAlarm(msgspec.Struct):
 
 
 Record = TypeVar("Record", Phone, PushedAlarm)
-_WHAT: Final = {Phone: "phone", PushedAlarm: "pushed"}
+_RECORD_KINDS: Final = {Phone: "phone", PushedAlarm: "pushed"}
 
 
 class PushRecords:
@@ -98,7 +98,7 @@ class PushRecords:
         self._store = RecordStore(site.config, site.writing_records)
         self._secret = hmac.digest(secret, b"push digests", "sha256")
         self._cipher = AESGCM(hmac.digest(secret, b"push records", "sha256"))
-        self.unsaved: dict[type, dict[int | str, Phone | PushedAlarm | None]] = {kind: {} for kind in _WHAT}
+        self.unsaved: dict[type, dict[int | str, Phone | PushedAlarm | None]] = {kind: {} for kind in _RECORD_KINDS}
         """The changed phones by place, and alarms by tag. None deletes a record."""
         self._saving = asyncio.Lock()
 
@@ -107,17 +107,17 @@ class PushRecords:
 
     async def load(self, kind: type[Record]) -> list[Record]:
         """Return the records of a kind, oldest first."""
-        found = []
-        async for data in in_turns((await self._store.load(_WHAT[kind], bytes, LOAD_S)).values()):
+        records = []
+        async for data in in_turns((await self._store.load(_RECORD_KINDS[kind], bytes, LOAD_S)).values()):
             plain = zlib.decompress(self._cipher.decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], None))
-            found.append(msgspec.msgpack.decode(plain, type=kind))
-        return sorted(found, key=lambda one: one.serial)
+            records.append(msgspec.msgpack.decode(plain, type=kind))
+        return sorted(records, key=lambda one: one.serial)
 
     async def save(self) -> None:
         """Return when all changes so far are on disk."""
         async with self._saving:
             self.verify()
-            for kind, what in _WHAT.items():
+            for kind, what in _RECORD_KINDS.items():
                 changes, self.unsaved[kind] = self.unsaved[kind], {}
                 try:
                     encrypted = {key: one and self._encrypt(one) async for key, one in in_turns(changes.items())}

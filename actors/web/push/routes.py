@@ -71,7 +71,7 @@ class _Routes:
     def __init__(self, site: Site, runner: PushRunner) -> None:
         self._files, self._settings = site.files, site.config.web
         self._runner = runner
-        self._tests, self._minute, self._logged = Quota(TESTS_MAX), 0.0, 0.0
+        self._tests, self._minute, self._logged_minute = Quota(TESTS_MAX), 0.0, 0.0
         self._requests, self._addresses = Quota(PER_MINUTE), Counter[str]()
 
     async def manifest(self, _: web.Request) -> web.Response:
@@ -87,61 +87,59 @@ class _Routes:
 
     async def change(self, request: web.Request) -> web.Response:
         try:
-            given = msgspec.json.decode(await request.read(), type=_Registration)
+            body = msgspec.json.decode(await request.read(), type=_Registration)
             outbox = self._outbox()
-            known = outbox.find(given.address.endpoint)
-            if known is not None and not hmac.compare_digest(known.address.auth, given.address.auth):
+            known = outbox.find(body.address.endpoint)
+            if known is not None and not hmac.compare_digest(known.address.auth, body.address.auth):
                 raise refusal(web.HTTPForbidden, "this endpoint is registered with other keys", "gone")
             if request.method == "DELETE":
-                outbox.delete(given.address.endpoint)
+                outbox.delete(body.address.endpoint)
                 await outbox.records.save()
             else:
-                await self._register(request, outbox, given, known)
+                await self._register(request, outbox, body, known)
         except (msgspec.DecodeError, ValueError) as error:
             raise refusal(web.HTTPBadRequest, str(error), "malformed") from error
         except DestinationGoneError as error:
             raise refusal(web.HTTPGone, str(error), "gone") from error
         except KittiwakeError as error:
-            if self._logged != self._minute:  # visitors must not flood the log
-                self._logged = self._minute
+            if self._logged_minute != self._minute:  # visitors must not flood the log
+                self._logged_minute = self._minute
                 log.warning("a phone cannot register for alarms: %.300r", str(error))
             if isinstance(error, DeliveryError):
-                raise refusal(
-                    web.HTTPBadGateway, "the push service is not allowed, or has failed", "service"
-                ) from error
+                reason = "the push service is not allowed, or has failed"
+                raise refusal(web.HTTPBadGateway, reason, "service") from error
             if isinstance(error, RefusedError) and error.code == "limit":
                 raise refusal(web.HTTPTooManyRequests, str(error), "limit") from error
             raise refusal(web.HTTPServiceUnavailable, "the cluster cannot store this now", "unavailable") from error
         return json_response({})
 
     async def _register(
-        self, request: web.Request, outbox: PushOutbox, given: _Registration, known: Phone | None
+        self, request: web.Request, outbox: PushOutbox, body: _Registration, known: Phone | None
     ) -> None:
-        session, most = await request.app[VISITORS].admit(request), self._settings.viewers_per_address
+        session, per_address = await request.app[VISITORS].admit(request), self._settings.viewers_per_address
         owner = Owner()
         if session is not None:
             assert isinstance(session.login.proof, bytes), "the map has no login by certificate"
             owner = Owner(session.user, session.login.permission.identity, session.login.guest, session.login.proof)
-        if owner.user != (given.user or ""):
+        if owner.user != (body.user or ""):
             raise refusal(web.HTTPForbidden, "the login has changed; log in again", "login")
-        phone = Phone(
-            given.address, owner, given.choice, outbox.records.digest(visitor_address(request, self._settings))
-        )
+        network = outbox.records.digest(visitor_address(request, self._settings))
+        phone = Phone(body.address, owner, body.choice, network)
         if self._minute != (minute := time.time() // 60):
             self._minute, self._requests, self._addresses = minute, Quota(PER_MINUTE), Counter()
-        if self._addresses[phone.network] >= most or not self._requests.take(owner.user):
+        if self._addresses[phone.network] >= per_address or not self._requests.take(owner.user):
             raise RefusedError("too many requests; try again in a minute", code="limit")
         self._addresses[phone.network] += 1
         if known is None:
-            outbox.check_space(phone, most)
-        if given.test or known is None or known.address != phone.address:
+            outbox.check_space(phone, per_address)
+        if body.test or known is None or known.address != phone.address:
             if not self._tests.take(owner.user):
                 raise RefusedError("too many requests; try again in a minute", code="limit")
             try:
                 await outbox.sender.post(phone.address, outbox.audience.message(phone, []))
             finally:
                 self._tests.release(owner.user)
-        outbox.put(phone, most)
+        outbox.put(phone, per_address)
         try:
             await outbox.records.save()
         except KittiwakeError:

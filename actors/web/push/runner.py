@@ -52,7 +52,7 @@ class PushRunner:
         self._about = about
         self._users = users
         self._progress, self._reading = Progress(), Progress()  # of the messages, and of the session's results
-        self._worked_s = time.monotonic()
+        self._last_healthy_s = time.monotonic()
         self._held = 0
         self._record_failure = partial(self._progress.record_failure, f"sink {PUSH_SINK}")
 
@@ -60,7 +60,7 @@ class PushRunner:
         """Return the row for `kittiwake sink list`, the metrics and the health verdict."""
         row, reading = msgspec.structs.asdict(self._progress), self._reading
         if self.outbox is None:
-            row |= {"state": "failed", "stalled_s": time.monotonic() - self._worked_s}
+            row |= {"state": "failed", "stalled_s": time.monotonic() - self._last_healthy_s}
         else:
             row |= self.outbox.report()
             row["state"] = "retrying" if row["stalled_s"] else "running"
@@ -76,9 +76,9 @@ class PushRunner:
         options: dict[str, Any] = {"durable": True, "manual_ack": True, "max_deliver": MAX_DELIVER}
         options |= {"client_id": PUSH_CLIENT_ID, "expires": config.durable.expires_s_max, "receive_window": WINDOW}
         while task and not task.cancelling():  # a TaskGroup swallows a cancellation that coincides with an error
-            await asyncio.sleep(TICK_S * bool(self._progress.failures))
+            await asyncio.sleep(TICK_S if self._progress.failures else 0)
             try:
-                while not self._site.is_main and await self._is_taken():
+                while not self._site.is_main and await self._is_session_in_use():
                     await asyncio.sleep(5 * TICK_S)
                 async with internal_client(config, "", **options) as client:
                     await self._serve(client)
@@ -90,7 +90,7 @@ class PushRunner:
                 with contextlib.suppress(KittiwakeError):
                     await (await asyncio.to_thread(open_admin, config))._report_push(self.report())
 
-    async def _is_taken(self) -> bool:
+    async def _is_session_in_use(self) -> bool:
         admin = await asyncio.to_thread(open_admin, self._config)
         return any(one["connected"] for one in (await admin.clients(PUSH_CLIENT_ID))["clients"])
 
@@ -110,7 +110,8 @@ class PushRunner:
         source = AlarmSource(
             config, Sink(filter="condition is string"), lambda: internal_client(config, f"push-{secrets.token_hex(4)}")
         )
-        # A held start lacks the hidden attribute that grants access by key, so a release must read the retained one.
+        # An alarm that a mute has held back lacks the hidden attribute that grants access by key. When the mute ends,
+        # the alarm must therefore be read again from its retained message.
         source.expect_missing_ends()
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -120,9 +121,8 @@ class PushRunner:
                 await outbox.load()
                 consumer = Consumer(f"sink {PUSH_SINK}", client, muting, self._reading)
                 tasks.create_task(consumer.run())
-                tasks.create_task(
-                    muting.keep_releasing(consumer, partial(consumer.catch_up, subscription, lambda: False))
-                )
+                catch_up = partial(consumer.catch_up, subscription, lambda: False)
+                tasks.create_task(muting.keep_releasing(consumer, catch_up))
                 tasks.create_task(self._follow_users(outbox))
                 self.outbox = outbox
                 while True:
@@ -132,7 +132,7 @@ class PushRunner:
                         await (await source.admin())._report_push(self.report())
                     await asyncio.sleep(TICK_S)
                     await outbox.save()
-                    self._worked_s = time.monotonic()
+                    self._last_healthy_s = time.monotonic()
         finally:
             self.outbox = None
             await sender.close()
