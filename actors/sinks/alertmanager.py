@@ -52,19 +52,19 @@ class AlertmanagerDestination(WebhookDestination):
         self._posting = asyncio.Lock()
 
     async def write(self, batch: Sequence[Notification]) -> int:
-        (one,) = batch
-        if one.publisher == TEST_PUBLISHER:
-            await self._post([self._alert(one) | {"endsAt": iso_time(time.time() + TEST_S)}])
-        elif (name := alarm_of(one)) is None:
+        (result,) = batch
+        if result.publisher == TEST_PUBLISHER:
+            await self._post([self._alert(result) | {"endsAt": iso_time(time.time() + TEST_S)}])
+        elif (name := alarm_of(result)) is None:
             return SKIPPED
         else:
             async with self._posting:
                 self._written.add(name)
-                if one.what in STARTS:
-                    self._severities.pop(one.attributes[NAME_ATTRIBUTE], None)  # this result may be newer
-                    self._unlisted[name] = one
+                if result.what in STARTS:
+                    self._severities.pop(result.attributes[NAME_ATTRIBUTE], None)  # this result may be newer
+                    self._unlisted[name] = result
                 else:  # an earlier run of the sink may have fired it
-                    self._firing.setdefault(name, self._alert(one))
+                    self._firing.setdefault(name, self._alert(result))
                     self._unlisted.pop(name, None)
                 await self._change({name: self._unlisted.get(name)})
         return 1
@@ -85,10 +85,10 @@ class AlertmanagerDestination(WebhookDestination):
                     self._firing.setdefault(name, self._alert(active[name]))
             self._is_first_round = False
         names = [*(self._firing.keys() | (unmuted.keys() - recent))]
-        for at in range(0, len(names), ALERTS_PER_REQUEST):
+        for first in range(0, len(names), ALERTS_PER_REQUEST):
             async with self._posting:
-                part = names[at : at + ALERTS_PER_REQUEST]
-                await self._change({name: unmuted.get(name) for name in part if name not in self._written})
+                batch = names[first : first + ALERTS_PER_REQUEST]
+                await self._change({name: unmuted.get(name) for name in batch if name not in self._written})
         if not names:
             await self._post([])  # so that an outage is noticed before the first alarm
 
@@ -107,19 +107,19 @@ class AlertmanagerDestination(WebhookDestination):
             self._firing.pop(name, None)
         self._firing |= firing
 
-    def _alert(self, one: Notification) -> Alert:
-        attributes, now_s = one.attributes, time.time()
-        condition = attributes.get(NAME_ATTRIBUTE) if one.number else TEST_PUBLISHER
+    def _alert(self, result: Notification) -> Alert:
+        attributes, now_s = result.attributes, time.time()
+        condition = attributes.get(NAME_ATTRIBUTE) if result.number else TEST_PUBLISHER
         labels = {
             "alertname": condition,
             "severity": self._severities.get(condition, attributes.get(SEVERITY_ATTRIBUTE)) or "warning",
             "key": attributes.get("key", ""),
-            "kind": "silent" if kind_of(one) == "silent" else "when",
+            "kind": "silent" if kind_of(result) == "silent" else "when",
         }
         return {
             "labels": self._own.labels | {name: str(value) for name, value in labels.items() if value != ""},
-            "annotations": {"summary": message_text(self._own.text, self._sink, one, zone=self._zone)},
-            "startsAt": iso_time(min(max(one.since or one.at, 0), now_s)),  # a device's clock can be wrong
+            "annotations": {"summary": message_text(self._own.text, self._sink, result, zone=self._zone)},
+            "startsAt": iso_time(min(max(result.since or result.at, 0), now_s)),  # a device's clock can be wrong
             "endsAt": iso_time(now_s + self._own.expires_s, "milliseconds"),
         }
 

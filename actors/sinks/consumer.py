@@ -5,8 +5,10 @@ follows a failure. The consumer keeps the notification meanwhile, because `Notif
 notifications overtake it. Memory is bounded by the client's receive window; everything else waits in the session's
 queue.
 
-Only a probe overtakes. If an earlier notification arrives after all, the probe is written again in its own place. That
-does not help a receiver that discards duplicates, so `Destination.outdated_by` keeps each alarm in order.
+Notifications with the same order key wait in one queue, called a lane. If it is unclear whether a failure is due to the
+destination or to the lane's first notification, a later one is written as a probe. Only a probe overtakes. If an
+earlier notification arrives after all, the probe is written again in its own place. That does not help a receiver that
+discards duplicates, so `Destination.outdated_by` keeps each alarm in order.
 
 The consumer reads `Client.notifications`. The SDK never sets that stream aside, so a notification keeps its position
 however long a destination is down.
@@ -231,7 +233,7 @@ class Consumer:
         self._retry_s, self._rng = retry_s, random.Random()
         self._lanes: dict[int, deque[Notification]] = {}
         """The unacknowledged notifications of each lane that has a running task."""
-        self._early: dict[int, Notification] = {}
+        self._arrived_probes: dict[int, Notification] = {}
         """For each lane, the probe that has arrived. It stays in the lane until it is the head."""
         self._outdated: set[int] = set()
         """The positions of the queued notifications that must not follow a probe that has arrived."""
@@ -353,10 +355,10 @@ class Consumer:
         )
         while queue:
             if progress.state == "paused":
-                await asyncio.Future()
+                await asyncio.Future()  # wait until cancelled
             batch = list(islice(queue, policy.limit))
             try:
-                count = 1 if self._early.get(lane) is batch[0] else await self._write(batch)
+                count = 1 if self._arrived_probes.get(lane) is batch[0] else await self._write(batch)
             except DeliveryError as error:
                 await self._handle_failure(lane, policy, batch, error)
             else:
@@ -366,7 +368,7 @@ class Consumer:
                     policy.removed()
                 else:
                     policy.accepted(count)
-                    self._early.pop(lane, None)
+                    self._arrived_probes.pop(lane, None)
                 self._count_incomplete(batch[:count])
                 for _ in range(count):
                     queue.popleft()
@@ -397,7 +399,7 @@ class Consumer:
         failed = [one for one in batch if one.position not in error.arrived]
         if error.arrived or error.has_progress:
             policy.accepted(len(error.arrived) or 1)
-            self._early.pop(lane, None)
+            self._arrived_probes.pop(lane, None)
         if error.arrived:
             for notification in batch:
                 queue.popleft()
@@ -450,7 +452,7 @@ class Consumer:
                 has_stalled = error.failure == "stalled"  # an overloaded destination gets only one probe per delay
                 continue
             if count != SKIPPED:
-                self._early[lane] = probe
+                self._arrived_probes[lane] = probe
                 self._outdated.update(one.position for one in outdated if one.position)
                 return self.retry.evidence.record_arrival()
             del queue[policy.tried]
@@ -464,8 +466,8 @@ class Consumer:
         return None
 
     def _count_incomplete(self, written: list[Notification]) -> None:
-        for one in written:
-            if CUT in (attributes := one.attributes) or (len(attributes) == 1 and one.content):
+        for notification in written:
+            if CUT in (attributes := notification.attributes) or (len(attributes) == 1 and notification.content):
                 if not self.progress.incomplete:
                     problem = "are cut at a limit" if CUT in attributes else "have nothing of its payload"
                     text = "%s: the attributes of a message on %.200r %s; `kittiwake sink list` counts such messages"

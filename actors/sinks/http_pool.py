@@ -107,8 +107,8 @@ class HttpPool:
             self._close(connection)
 
     def _take(self, origin: object) -> _Connection | None:
-        for connection, (known, timer) in reversed(self._idle.items()):
-            if known == origin and connection.is_open:
+        for connection, (idle_origin, timer) in reversed(self._idle.items()):
+            if idle_origin == origin and connection.is_open:
                 timer.cancel()
                 del self._idle[connection]
                 return connection

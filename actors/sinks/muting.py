@@ -73,15 +73,15 @@ class MutingDestination(Destination):
         return self._inner.order_key(notification)
 
     async def write(self, batch: Sequence[Notification]) -> int:
-        (one,) = batch
-        if one.what in STATE_NOTICES:  # the rule has lost its state, so its alarms may never end
+        (notification,) = batch
+        if notification.what in STATE_NOTICES:  # the rule has lost its state, so its alarms may never end
             self._source.expect_missing_ends()
             for stale in [*self.held] if self._source.has_rule else ():
                 self._set(stale, None)
-        if (name := alarm_of(one)) and await self._withholds(name, one):
+        if (name := alarm_of(notification)) and await self._withholds(name, notification):
             return SKIPPED
         count = await self._inner.write(batch)
-        if name and self._released.get(name) is one:
+        if name and self._released.get(name) is notification:
             self._set(name, None)
         return count
 
@@ -90,33 +90,34 @@ class MutingDestination(Destination):
         if (name := alarm_of(probe)) is None:
             return []
         related = [one for one in earlier if one.what in STATE_NOTICES or alarm_of(one) == name]
-        own = [one for one in related if alarm_of(one) == name]
-        starts = sum(one.what in STARTS for one in own)
+        same_alarm = [one for one in related if alarm_of(one) == name]
+        starts = sum(one.what in STARTS for one in same_alarm)
         if probe.what not in STARTS:
             return None if starts else []
         await self._refresh()
         if related and (name in self.held or self._is_muted(probe)):
             return None  # a retry of the earlier end or notice would discard the held start
-        return own if starts <= 1 else None  # a recovery during the probe must not outdate a long history
+        return same_alarm if starts <= 1 else None  # a recovery during the probe must not outdate a long history
 
-    async def _withholds(self, name: str, one: Notification) -> bool:
-        if not one.position:  # a released start, which its end may have overtaken
-            return self._released.get(name) is not one
-        if one.what not in STARTS:
+    async def _withholds(self, name: str, result: Notification) -> bool:
+        """Update the held alarms with a start or an end, and return whether that result must not be sent now."""
+        if not result.position:  # a released start, which its end may have overtaken
+            return self._released.get(name) is not result
+        if result.what not in STARTS:
             held = self.held.get(name)
             self._set(name, None)
-            return held is not None and not held.may_be_sent and one.what != "full"  # a loss of state is always news
+            return held is not None and not held.may_be_sent and result.what != "full"  # a loss of state is always sent
         await self._refresh()
         # An alarm is held already after a redelivery, or after an end that the sink's filter does not select.
         if (held := self.held.get(name)) is None:
-            if not self._is_muted(one):
+            if not self._is_muted(result):
                 return False
             if self._state.is_full:
                 self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
                 return False
-        payload = one.payload if one.content is None else one._payload
-        may_be_sent = held.may_be_sent if held else one.redelivered
-        self._set(name, HeldAlarm(one._run, one.sequence, payload, one._rule_facts, may_be_sent))
+        payload = result.payload if result.content is None else result._payload
+        may_be_sent = held.may_be_sent if held else result.redelivered
+        self._set(name, HeldAlarm(result._run, result.sequence, payload, result._rule_facts, may_be_sent))
         if held or self._checked != self._in_force():
             self._check_again(name)
         return True
@@ -124,16 +125,16 @@ class MutingDestination(Destination):
     def _is_muted(self, start: Notification) -> bool:
         """Return whether an alarm began during a present mute. An earlier alarm may have been sent, so it passes."""
         raised_s = max(start.time, start.at)
-        return any(one.from_s <= raised_s for one in self._mutes_of(start))
+        return any(mute.from_s <= raised_s for mute in self._mutes_of(start))
 
     def _mutes_of(self, start: Notification) -> list[Mute]:
         assert start._rule_facts is not None, "an alarm without a rule"
         attributes = fact_attributes("", "", start._rule_facts) | start.attributes  # for the key of a sink's own rule
-        return [one for one in self._in_force() if one.covers(attributes)]
+        return [mute for mute in self._in_force() if mute.covers(attributes)]
 
     def _in_force(self) -> list[Mute]:
         now_s = time.time()
-        return [] if self._ignores_mutes else [one for one in self._state.mutes if one.until_s > now_s]
+        return [] if self._ignores_mutes else [mute for mute in self._state.mutes if mute.until_s > now_s]
 
     async def unmuted(self, starts: dict[str, Notification], sent: Container[str]) -> dict[str, Notification]:
         """Return the alarms that no mute covers, except the unsent ones that are still held."""

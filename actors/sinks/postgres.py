@@ -134,7 +134,7 @@ class PostgresDestination(Destination):
                     await self._insert(connection, table, new)
                 except psycopg.Error as error:
                     has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
-                    raise self._blame(error, table, new, has_broken)(describe_error(error)) from error
+                    raise self._error_class(error, table, new, has_broken)(describe_error(error)) from error
                 await ledger.record(connection, new)
         check_replicated(self._notices)
         if not self._is_trial:  # only now, because a rollback also removes the tables that the transaction created
@@ -149,7 +149,7 @@ class PostgresDestination(Destination):
             for notification in batch:
                 await copy.write_row(self._row(notification))
 
-    def _blame(
+    def _error_class(
         self, error: psycopg.Error, table: Table, batch: Sequence[Notification], has_broken: bool
     ) -> type[DeliveryError]:
         """Classify an error that occurred while rows were sent, on a connection that had just worked."""
@@ -167,10 +167,10 @@ class PostgresDestination(Destination):
         return SuspectError if has_broken else DeliveryError
 
     def _row(self, notification: Notification) -> list[Any]:
-        rest, taken = dict(values_of(notification)), iso_time(self.time_of(notification), "auto")
+        rest, timestamp = dict(values_of(notification)), iso_time(self.time_of(notification), "auto")
         if self._fills_time and rest.get("time") is None:
-            rest["time"] = taken
-        row: list[Any] = [taken, notification.publisher, notification.sequence]
+            rest["time"] = timestamp
+        row: list[Any] = [timestamp, notification.publisher, notification.sequence]
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
         for name, converters in self._named.items():
@@ -210,9 +210,8 @@ def _converters(sql_type: str) -> dict[type, Callable[[Any], Any]]:
     """Return the conversions that a column needs, by type. PostgreSQL parses the result, or refuses the row."""
     kind = sql_type.lower()
     if kind.startswith(("timestamp", "json")):
-        return dict.fromkeys(
-            (str, int, float, bool, dict, list), _as_json if kind.startswith("json") else _as_timestamp
-        )
+        convert = _as_json if kind.startswith("json") else _as_timestamp
+        return dict.fromkeys((str, int, float, bool, dict, list), convert)
     if kind.startswith(("int", "bigint", "smallint")):
         return {float: lambda value: int(value) if value.is_integer() else value}
     return {bool: lambda value: str(value).lower()}
@@ -224,16 +223,16 @@ def _members(values: Mapping[str, Any], prefix: str) -> dict[str, Any]:
 
 def _nested(values: Mapping[str, Any], depth: int = 0) -> dict[str, Any] | list[Any]:
     """Rebuild the object or list that the broker has flattened into names such as `gusts.0.speed`."""
-    found: dict[str, Any] = {}
+    members: dict[str, Any] = {}
     for name, value in values.items():
         first, dot, rest = name.partition(".")
         if dot and first not in values and depth < NESTING_MAX:  # beside `t`, `t.unit` keeps its name
-            found.setdefault(first, {})[rest] = value
+            members.setdefault(first, {})[rest] = value
         else:
-            found[name] = value
-    found = {name: _nested(one, depth + 1) if type(one) is dict else one for name, one in found.items()}
-    indexes = [str(index) for index in range(len(found))]
-    return [found[index] for index in indexes] if found.keys() == set(indexes) else found
+            members[name] = value
+    members = {name: _nested(one, depth + 1) if type(one) is dict else one for name, one in members.items()}
+    indexes = [str(index) for index in range(len(members))]
+    return [members[index] for index in indexes] if members.keys() == set(indexes) else members
 
 
 def _as_json(value: Any) -> str:

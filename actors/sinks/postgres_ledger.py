@@ -74,14 +74,13 @@ class Ledger:
         ((position, newest, encoded),) = await cursor.fetchall()
         if batch[0].position > position:
             return position, batch
-        if newest:
+        if newest:  # the row is from an earlier release, so record fingerprints for what it covers
             # If this clock is behind, a new reading after a restore looks old too. It has not been delivered before.
             rejected, is_behind = msgspec.json.decode(encoded, type=dict[int, str]), time.time() < newest
             covered = (one for one in batch if one.position <= position and one.position not in rejected)
             # The row is replaced by the next write, and these may be redelivered after that.
-            await self.record(
-                connection, [one for one in covered if one.time <= newest and (one.redelivered or not is_behind)]
-            )
+            earlier = [one for one in covered if one.time <= newest and (one.redelivered or not is_behind)]
+            await self.record(connection, earlier)
         slots = [self._slot(page) for page in {one.position // PAGE for one in batch}]
         cursor = await connection.execute(_READ.format(self._table), (self._sink, slots))
         written: set[tuple[int, bytes]] = set()
@@ -89,7 +88,7 @@ class Ledger:
             data, size = b64decode(text), _FINGERPRINT.size
             written.update((int(page), data[at : at + size]) for at in range(0, len(data), size))
         pairs = zip(batch, _fingerprints(batch), strict=True)
-        return position, [one for one, own in pairs if (one.position // PAGE, own) not in written]
+        return position, [one for one, fingerprint in pairs if (one.position // PAGE, fingerprint) not in written]
 
     async def record(self, connection: Connection, batch: Sequence[Notification]) -> None:
         """Add the fingerprints of notifications, which are in the order of their positions."""

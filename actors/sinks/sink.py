@@ -83,9 +83,8 @@ def _new_destination(name: str, settings: Sink, session: str | None) -> Destinat
         assert settings.kafka is not None, "a sink without a destination"
         return KafkaDestination(name, settings.kafka)
     except ModuleNotFoundError as error:
-        extra = (
-            "webhooks" if settings.webhook or settings.alertmanager else EXTRA_OF.get(error.name or "", settings.kind)
-        )
+        uses_http = settings.webhook or settings.alertmanager
+        extra = "webhooks" if uses_http else EXTRA_OF.get(error.name or "", settings.kind)
         raise ConfigError(f"{error.name} is not installed: install Kittiwake with the extra `{extra}`") from error
 
 
@@ -103,7 +102,7 @@ class SinkRunner:
         """Whether the broker has reported that it has yet to read the output for this sink."""
         self._has_queue = False
         """Whether the durable session has the configured subscription."""
-        self._failing = time.monotonic(), 0
+        self._failing_since_s, self._finished = time.monotonic(), 0
         """Since when the sink has been unable to start, and how many notifications it had finished by then."""
         self._retry_s = retry_s
         self._progress = Progress("starting" if settings.enabled else "disabled")
@@ -135,7 +134,7 @@ class SinkRunner:
         if row["state"] == "running" and self._resend_failed_s is not None:
             row |= {"state": "retrying", "stalled_s": time.monotonic() - self._resend_failed_s}
         if row["state"] in ("starting", "failed"):  # without a consumer, assume that notifications wait
-            row["stalled_s"] = time.monotonic() - self._failing[0]
+            row["stalled_s"] = time.monotonic() - self._failing_since_s
         if row.get("last_loss") is not None:
             row["last_loss_s"] = max(0.0, time.time() - row["last_loss"])
         return row
@@ -156,8 +155,8 @@ class SinkRunner:
             finished = self._progress.delivered + self._progress.dead_letters
             if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
                 delay_s = self._retry_s[0]
-            if has_lasted or finished != self._failing[1]:
-                self._failing = time.monotonic(), finished
+            if has_lasted or finished != self._finished:
+                self._failing_since_s, self._finished = time.monotonic(), finished
             await self.retry.wait(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
 
@@ -165,15 +164,14 @@ class SinkRunner:
         self._progress.record_failure(f"sink {self._name}", error)
 
     def _client(self) -> Client:
-        config, settings = self._config, self._settings
-        options: dict[str, Any] = {
-            "receive_window": WINDOWS[settings.kind],
-            "durable": True,
-            "manual_ack": True,
-            "expires": config.durable.expires_s_max,
-            "max_deliver": MAX_DELIVER,
-        }
-        return self._connect(SESSION_PREFIX, **options)
+        return self._connect(
+            SESSION_PREFIX,
+            receive_window=WINDOWS[self._settings.kind],
+            durable=True,
+            manual_ack=True,
+            expires=self._config.durable.expires_s_max,
+            max_deliver=MAX_DELIVER,
+        )
 
     def _connect(self, prefix: str, **options: Any) -> Client:
         config, settings = self._config, self._settings
@@ -188,11 +186,11 @@ class SinkRunner:
         session = str(client.context[SESSION_VARIABLE])
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
         held = [await client.take_up(number) for number in client.held]
-        current = await self._collect(client, held)
-        output, past = zlib.crc32(str(self._config.output.path).encode()), _parts(self._text)[2]
-        if is_other := client.context.get(OUTPUT_VARIABLE) != output:
+        current = await self._covering_subscription(client, held)
+        output, past = zlib.crc32(str(self._config.output.path).encode()), split_past(self._text)[1]
+        if is_new_output := client.context.get(OUTPUT_VARIABLE) != output:
             await client.set_context({OUTPUT_VARIABLE: output})
-        expects_gap = is_other if current in held else past is not None and past.since != NOW
+        expects_gap = is_new_output if current in held else past is not None and past.since != NOW
         self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
             jobs = await self._open_alarms(destination)
@@ -250,24 +248,24 @@ class SinkRunner:
                 self.retry.now()  # the queue need not wait for its own next attempt
             await self.retry.wait(period_s)
 
-    async def _collect(self, client: Client, held: list[Subscription]) -> Subscription:
+    async def _covering_subscription(self, client: Client, held: list[Subscription]) -> Subscription:
         """Return a subscription that matches at least what the sink asks for, without waiting for the destination.
 
         One with the same rule is reused whatever its policy and `since` clause, because a second one would duplicate
         its notifications for as long as the destination is down.
         """
         policy, (filter, rule, past) = self._settings.policy, _parts(self._text)
-        for one in sorted(held, key=lambda one: (one.policy, _parts(one.filter)[2]) != (policy, past)):
-            own, own_rule, own_past = _parts(one.filter)
-            if own_rule != rule or (own_past is not None and self._config.output.path is None):
+        for old in sorted(held, key=lambda old: (old.policy, split_past(old.filter)[1]) != (policy, past)):
+            old_filter, old_rule, old_past = _parts(old.filter)
+            if old_rule != rule or (old_past is not None and self._config.output.path is None):
                 continue  # without an output, the broker has ended it
-            if own == filter or (own_past is not None and own.endswith(f") or ({filter})")):
-                return one
-            if not has_shared_rule(one.filter):
+            if old_filter == filter or (old_past is not None and old_filter.endswith(f") or ({filter})")):
+                return old
+            if not has_shared_rule(old.filter):
                 with contextlib.suppress(FilterError):  # the two filters together can exceed a limit
                     # The backlog in the stored output is read with the present filter, which must still match it.
-                    await one.update(filter if own_past is None else f"({own}) or ({filter})")
-                    return one
+                    await old.update(filter if old_past is None else f"({old_filter}) or ({filter})")
+                    return old
         return await client.subscribe(self._text, policy=policy)
 
     def _is_configured(self, subscription: Subscription) -> bool:
@@ -283,7 +281,7 @@ class SinkRunner:
         text, policy = self._text, self._settings.policy
         if not self._is_configured(current):
             await consumer.catch_up(current, lambda: self.has_backlog)
-            if (current.policy, _parts(current.filter)[2]) == (policy, _parts(text)[2]):
+            if (current.policy, split_past(current.filter)[1]) == (policy, split_past(text)[1]):
                 await current.update(text)
             else:
                 consumer.expects_gap = True

@@ -2,6 +2,7 @@
 
 The sound rows go to a draft, which is renamed to `NAME.rebuilt` when it is complete. The damaged file is then moved
 aside, and the rebuilt one takes its name. After a crash, the next start repeats or finishes these steps.
+A file is *sealed* if its rows have checksums (`checksums.py`). Its *record* counts its commits (`commit_records.py`).
 """
 
 from __future__ import annotations
@@ -74,11 +75,11 @@ class CheckedDatabase:
                 except sqlite3.Error as error:
                     if not is_disk_full(error, path.parent):
                         raise
+                    # There is no space for a copy. The file is usable only if its owner skips all the bad rows itself.
                     others = (one for one in layout.tables if one not in layout.checked_on_read)
                     if found.seal is None or not found.has_loss or found.incomplete or any(map(found.affects, others)):
-                        advice = (
-                            f"free {(size >> 20) + 1} MiB for its sound rows, or move it away to start without them"
-                        )
+                        needed_mib = (size >> 20) + 1
+                        advice = f"free {needed_mib} MiB for its sound rows, or move it away to start without them"
                         raise StoreError(f"{path} is damaged ({found.reason}); {advice}") from error
                     self._record = found.seal
                     report_damage(path.parent, path.name, "has altered rows; their readings are lost")
@@ -88,7 +89,7 @@ class CheckedDatabase:
 
     def _open(self, is_sealed: bool) -> None:
         layout = self._layout
-        script = layout.script.partition("CREATE")[0] if is_sealed else layout.script
+        script = layout.script.partition("CREATE")[0] if is_sealed else layout.script  # if sealed, only the pragmas
         self.connection = open_database(self._path, layout.format, script, timeout_s=self._timeout_s)
         try:
             if not is_sealed:
@@ -129,7 +130,7 @@ class CheckedDatabase:
                     yield database
                     if database.total_changes != changes:  # an empty transaction must not cost a sync
                         record = self._next_record()
-                        database.execute("UPDATE totals SET total = ? WHERE name = 'position'", record[1:])
+                        database.execute("UPDATE totals SET total = ? WHERE name = 'position'", (record.position,))
                 self._record = record
             finally:
                 # Also after a failure, because `watch` relies on the record's time.
@@ -139,14 +140,14 @@ class CheckedDatabase:
     def _rebuild(self, source: sqlite3.Connection | None, record: CommitRecord | None, reason: str) -> Findings:
         """Replace the file with one that has the sound rows of `source`."""
         layout, draft = self._layout, Path(f"{self._path}.draft")
-        found = Findings(reason, incomplete=set(layout.tables), is_behind=True)
+        findings = Findings(reason, incomplete=set(layout.tables), is_behind=True)
         try:
             draft.unlink(missing_ok=True)
             script = layout.script.replace("journal_mode = WAL", "journal_mode = MEMORY")
             with contextlib.closing(open_database(draft, layout.format, script, timeout_s=0)) as copy:
                 with transaction(copy):
-                    found = found if source is None else examine(source, layout, record, copy)
-                    lost = layout.repair(copy, found) if found.has_loss else ""
+                    findings = findings if source is None else examine(source, layout, record, copy)
+                    lost = layout.repair(copy, findings) if findings.has_loss else ""
                 seal(copy, layout, self._next_record())
             draft.rename(self._rebuilt)
         finally:
@@ -154,7 +155,7 @@ class CheckedDatabase:
         outcome = f"{lost} may be lost" if lost else RECOVERED
         self._install(f"{self._path.name} was damaged ({reason}); {outcome}", source)
         self._record = self._next_record()
-        return found
+        return findings
 
     def _install(self, report: str, source: sqlite3.Connection | None = None) -> None:
         self.damage = set_aside(self._path, report)
@@ -176,8 +177,8 @@ class CheckedDatabase:
                 if self._closed.is_set() or time.monotonic() < self._retry_s:
                     return
                 if not self._record_file.closed and (reason := self._outside_change()):
-                    record = stamp_of(record_path(self._path))
-                    if record and record[2] != os.fstat(self._record_file.fileno()).st_ino:
+                    stamp = stamp_of(record_path(self._path))
+                    if stamp and stamp[2] != os.fstat(self._record_file.fileno()).st_ino:
                         self.is_outdated = True  # the directory was moved, and this path is another broker's
                         return
                     # The open connection still reads a deleted file, and has recent pages in its cache.
@@ -208,6 +209,7 @@ class CheckedDatabase:
                 report_damage(self._path.parent, self._path.name, f"is damaged ({reason}), and not repaired: {error}")
 
     def _outside_change(self) -> str:
+        """Return how another program has damaged the open file, or "" if none has."""
         stamps = self._stat()
         if stamps == self._stamps:
             return ""

@@ -127,7 +127,7 @@ def checksum(row: Row) -> int:
 
 def put(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None:
     """Insert or replace rows, with their checksums."""
-    if len(rows) == 1 and not (table.has_side_table or table.is_part):  # as for each table with a lone message
+    if len(rows) == 1 and not (table.has_side_table or table.is_part):  # the fast path for a single message
         database.execute(table.insert_one, (*rows[0], zlib.crc32(_encode(rows[0]))))
         return
     sums = zip(rows, map(zlib.crc32, map(_encode, rows)), strict=True)
@@ -175,7 +175,7 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
     with transaction(database):
         totals = record._asdict()
         for table in layout.tables:
-            columns = {row[1]: row[2] for row in database.execute(f"PRAGMA table_info({table.name})")}
+            columns = {name: kind for _, name, kind, *_ in database.execute(f"PRAGMA table_info({table.name})")}
             store, key = _update(table, table.checksum), table.key[0]
             if table.has_side_table:
                 store = _insert(table.holder, table.key, (table.checksum,))
@@ -220,10 +220,10 @@ def examine(
     database: sqlite3.Connection, layout: Layout, record: CommitRecord | None, copy: sqlite3.Connection | None = None
 ) -> Findings:
     """Check a whole database, and insert its sound rows into `copy`. Raises sqlite3.Error only for other trouble."""
-    found = Findings()
+    findings = Findings()
 
     def note(reason: str) -> None:
-        found.reason = found.reason or reason
+        findings.reason = findings.reason or reason
 
     def rows_of(query: str, *needed_for: Table) -> Iterator[Any]:
         try:
@@ -232,55 +232,57 @@ def examine(
             if not is_damage(error):
                 raise
             note(str(error))
-            found.incomplete.update(needed_for)
+            findings.incomplete.update(needed_for)
 
     def scan(query: str, table: Table) -> Iterator[Any]:
         yield from rows_of(query, table)
-        if copy is not None and table in found.incomplete:  # a bad page ends a scan, so also come from the other end
+        if copy is not None and table in findings.incomplete:  # a bad page ends a scan, so also come from the other end
             for order in ((f"{table.name}.rowid",), table.key):
                 yield from rows_of(f"{query} ORDER BY {' DESC, '.join(order)} DESC")
 
     # Unlike quick_check, this compares the indexes with their tables.
     for (trouble,) in rows_of("PRAGMA integrity_check(1)"):
         note("" if trouble == "ok" else trouble.splitlines()[-1])
-    if found.reason:
+    if findings.reason:
         database.execute("PRAGMA writable_schema = ON")  # otherwise SQLite reads nothing from a truncated file
     schema = dict(rows_of(_SCHEMA, *layout.tables))
     totals = dict(rows_of("SELECT name, total FROM totals")) if "totals" in schema else {}
     is_sealed = record is not None and layout.marker not in schema and bool(record.position or "totals" in schema)
-    own = CommitRecord(*(one if type(one) is int else 0 for one in map(totals.get, CommitRecord._fields)))
-    found.seal = own if is_sealed else None
-    if is_sealed and totals.get("schema") != checksum((own.identity, schema)):
+    in_file = CommitRecord(*(one if type(one) is int else 0 for one in map(totals.get, CommitRecord._fields)))
+    findings.seal = in_file if is_sealed else None
+    if is_sealed and totals.get("schema") != checksum((in_file.identity, schema)):
         note("its table definitions are altered")
-    elif record and record.position and own.identity not in (0, record.identity):
+    elif record and record.position and in_file.identity not in (0, record.identity):
         return Findings("another database has taken its place", incomplete=set(layout.tables), is_behind=True)
-    if record and own.position < record.position:
-        note(f"it ends at commit {own.position:,} of {record.position:,}")
-        found.is_behind = True
-    is_doubtful = bool(found.reason) or layout.marker in schema or not totals  # otherwise its backup has checked it
-    if found.reason and not is_sealed:
-        found.incomplete.update(layout.tables)
+    if record and in_file.position < record.position:
+        note(f"it ends at commit {in_file.position:,} of {record.position:,}")
+        findings.is_behind = True
+    # An unsealed file that is not doubtful was restored from a backup, which has checked its rows.
+    is_doubtful = bool(findings.reason) or layout.marker in schema or not totals
+    if findings.reason and not is_sealed:
+        findings.incomplete.update(layout.tables)
     for table in layout.tables:
         if not is_sealed and table.name not in schema:
             continue  # an earlier format
         has_checksums = is_sealed or (not is_doubtful and table.name not in _EDITED_BY_RESTORE)
-        source = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
-        query = f"SELECT {', '.join(table.columns)}, {source if has_checksums else f'NULL, 0 FROM {table.name}'}"
-        store = _update(table, *table.values) if table.is_part else _insert(table.name, table.key, table.values)
+        checksums = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
+        query = f"SELECT {', '.join(table.columns)}, {checksums if has_checksums else f'NULL, 0 FROM {table.name}'}"
+        statement = _update(table, *table.values) if table.is_part else _insert(table.name, table.key, table.values)
         total, decode = 0, layout.decoders.get(table) if is_doubtful else None
+        # The query appends two columns to each row: its checksum, and its term in the table's sum.
         for stored in scan(query, table):
             row, crc, total = stored[:-2], stored[-2], total + stored[-1]
             if table.is_part and crc is None and not row[-1]:
                 continue  # never written
             if not (checksum(row) == crc if is_sealed or crc is not None else _decodes(decode, row)):
                 note(f"a row of the table {table.name} is altered")
-                found.altered[table].append(row[: len(table.key)])
+                findings.altered[table].append(row[: len(table.key)])
             elif copy is not None:
-                copy.execute(store.replace(" ", " OR IGNORE ", 1), row)  # an unsealed row may break a constraint
+                copy.execute(statement.replace(" ", " OR IGNORE ", 1), row)  # an unsealed row may break a constraint
         if is_sealed and table.is_summed and total != totals.get(table.checksum):
             note(f"rows of the table {table.name} are missing")
-            found.incomplete.add(table)
-    return found
+            findings.incomplete.add(table)
+    return findings
 
 
 def _decodes(decode: Callable[[Row], object] | None, row: Row) -> bool:

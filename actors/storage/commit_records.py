@@ -59,7 +59,7 @@ def open_record(path: Path) -> int:
         record.parent.mkdir(mode=0o700, exist_ok=True)
         record.touch(0o600)
         for one in (record, record.parent):
-            if not os.geteuid():  # root's commands must not lock the broker's user out
+            if os.geteuid() == 0:  # root's commands must not lock the broker's user out
                 os.chown(one, path.parent.stat().st_uid, -1, follow_symlinks=False)
             sync_folder(one.parent)
     return os.open(record, os.O_WRONLY | os.O_NOFOLLOW)

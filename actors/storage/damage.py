@@ -32,7 +32,7 @@ _PLAIN_FILES = {
 log = logging.getLogger("kittiwake")
 
 
-def _describe(directory: Path, name: str, text: str) -> Path:
+def _start_report(directory: Path, name: str, text: str) -> Path:
     """Log and store a report's text, and return the report's unused path."""
     paths = (directory / f"{name}{_MARK}{number}" for number in itertools.count(1))  # a clock may repeat its times
     report = next(one for one in paths if not one.exists() and not Path(f"{one}-wal").exists())
@@ -50,7 +50,7 @@ def _description(report: Path) -> str:
 
 def set_aside(path: Path, text: str) -> str:
     """Turn a damaged or missing file or folder into a report, and return a message about it. Raises OSError."""
-    report = _describe(path.parent, path.name, text)
+    report = _start_report(path.parent, path.name, text)
     for suffix in ("-wal", "-journal", ""):  # the journals first, or a crash would leave them to the new database
         with contextlib.suppress(FileNotFoundError):
             Path(f"{path}{suffix}").rename(f"{report}{suffix}")
@@ -64,7 +64,7 @@ def report_damage(directory: Path, path: Path | str, text: str) -> Path | None:
     name, text = Path(path).name, f"{path} {text}"
     with contextlib.suppress(OSError):  # the log has it
         if not any(one.name.startswith(name) and _description(one) in (text, "") for one in damaged_files(directory)):
-            (report := _describe(directory, name, text)).touch(0o600)
+            (report := _start_report(directory, name, text)).touch(0o600)
             sync_folder(directory)
             return report
     return None
@@ -111,12 +111,12 @@ def read_checked(path: Path, *, is_owner: bool = True) -> bytes | None:
 
 def damaged_files(directory: Path) -> list[Path]:
     """Return the recent reports in a data directory."""
-    found = []
+    reports = []
     for path in sorted(directory.glob(f"*{_MARK}*[0-9]")):
         with contextlib.suppress(OSError):
             if abs(time.time() - path.stat().st_mtime) < OUTBOX_RECENT_S:
-                found.append(path)
-    return found
+                reports.append(path)
+    return reports
 
 
 @functools.lru_cache

@@ -40,6 +40,7 @@ STATEMENT_BYTES = 64 << 20
 
 _RESOURCE = "the sessions of connection point"
 _DEAD_LETTERS = Table("dead_letters", ("upto",), ("line",))
+"""`upto` is the total size of the slot's dead letters up to the end of the line, like an offset in a file."""
 _KEEP_FAIR_SHARE = """
 DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(ARRAY(
     SELECT upto FROM (
@@ -52,7 +53,6 @@ DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(ARRAY(
     ) AS totals WHERE total > %s
 ))"""
 """Does what `cluster.wire.dead_letters.fair_share` does, without fetching the lines."""
-"""`upto` is the total size of the slot's dead letters up to the end of the line, like an offset in a file."""
 
 _TEXT = {"publisher", "filter", "policy"}
 _BYTES = {"state", "deliveries", "instance", "normal_form", "entries", "key", "record", "payload", "line"}
@@ -142,13 +142,12 @@ class PostgresSessions:
         self._ownership.acquire()
         self._used = {table: self._highest(table, "used") for table in ORDERED}
         self._letters_upto = self._highest(_DEAD_LETTERS, "upto")
-        self._ownership.write(self._forget_publishers(self._used[TOOK]), (_DELETE_ORPHANS, (self._slot,)))
+        self._ownership.write(self._delete_old_publishers(self._used[TOOK]), (_DELETE_ORPHANS, (self._slot,)))
         try:
             return recover(self._rows)
         except KeyError as error:
-            raise StoreError(
-                f"{self._postgres.name}: slot {self._slot} has rows of a missing session {error}"
-            ) from None
+            reason = f"slot {self._slot} has rows of a missing session {error}"
+            raise StoreError(f"{self._postgres.name}: {reason}") from None
 
     def write(self, writes: Sequence[Write]) -> None:
         changes = TableChanges(writes, self._used)
@@ -158,7 +157,7 @@ class PostgresSessions:
         for table, rows in changes.rows.items():
             statements += self._statements(_put(table), table, table.columns, rows)
         if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
-            statements.append(self._forget_publishers(changes.used[TOOK]))
+            statements.append(self._delete_old_publishers(changes.used[TOOK]))
         upto = self._letters_upto
         if letters := changes.dead_letters:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
@@ -181,7 +180,7 @@ class PostgresSessions:
         halves = rows[: len(rows) // 2], rows[len(rows) // 2 :]
         return [statement for half in halves for statement in self._statements(sql, table, columns, half)]
 
-    def _forget_publishers(self, used: int) -> Statement:
+    def _delete_old_publishers(self, used: int) -> Statement:
         return "DELETE FROM took WHERE slot = %s AND used <= %s", (self._slot, used - TOOK_KEPT)
 
     def _highest(self, table: Table, column: str) -> int:
@@ -189,9 +188,8 @@ class PostgresSessions:
         return int(self._postgres.run((select, (self._slot,)))[0][0])
 
     def _rows(self, table: Table) -> list[Row]:
-        rows = self._postgres.run(
-            (f"SELECT {', '.join(table.columns)} FROM {table.name} WHERE slot = %s", (self._slot,))
-        )
+        select = f"SELECT {', '.join(table.columns)} FROM {table.name} WHERE slot = %s"
+        rows = self._postgres.run((select, (self._slot,)))
         texts = [is_text(table, column) for column in table.columns]
         if not any(texts):
             return rows
@@ -282,9 +280,8 @@ def _found(table: Table, condition: Condition) -> str:
 @functools.cache
 def _delete(table: Table, condition: Condition) -> str:
     given = _given([column for column, _ in condition])
-    return (
-        f"{given} DELETE FROM {table.name} WHERE ctid = ANY (ARRAY(SELECT found.ctid FROM {_found(table, condition)}))"
-    )
+    row_ids = f"SELECT found.ctid FROM {_found(table, condition)}"
+    return f"{given} DELETE FROM {table.name} WHERE ctid = ANY (ARRAY({row_ids}))"
 
 
 @functools.cache

@@ -42,17 +42,15 @@ _CONTENTS = {
 
 
 def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
-    """Implement `Layout.repair`."""
+    """Delete the rows that depend on lost rows, mark the affected sessions, and return a description of the loss."""
     for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS):
         database.execute(f"DELETE FROM {table.name} WHERE session NOT IN (SELECT session FROM sessions)")
     # The other parts of a rule's record would give wrong results.
     parts = [key[:3] for key in found.altered[FOLD_RECORDS]]
     database.executemany("DELETE FROM fold_records WHERE (session, number, key) = (?, ?, ?)", parts)
     keyed = set(found.altered[REPLACING])
-    deleted = database.executemany(
-        "DELETE FROM valid WHERE (publisher, instance, sequence) = (?, ?, ?)", keyed
-    ).rowcount
-    if (keyed and deleted < len(keyed)) or REPLACING in found.incomplete:
+    cursor = database.executemany("DELETE FROM valid WHERE (publisher, instance, sequence) = (?, ?, ?)", keyed)
+    if (keyed and cursor.rowcount < len(keyed)) or REPLACING in found.incomplete:
         # Nothing could ever replace a value that has lost its key, and it looks like one that never had a key.
         publication = ", ".join(VALID.key)
         keyless = f"({publication}) NOT IN (SELECT {publication} FROM replacing)"
@@ -78,7 +76,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         database.execute("DELETE FROM segments WHERE session = ? AND last >= ? AND first < ?", newer)
     lost = list(dict.fromkeys(text for table, text in _CONTENTS.items() if found.affects(table)))
     if names:
-        more = f" and {len(names) - NAMED:,} more" * (len(names) > NAMED)
+        more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""
         lost.append(f"notifications or subscriptions of the sessions {', '.join(names[:NAMED])}{more}")
     return ", ".join(lost) or "records that prevent duplicates"
 

@@ -123,7 +123,7 @@ class StoreDisk:
         self._committing = threading.Lock()
         self._buffer: list[Statement | _Appended] = []
         self._appending: dict[str, _Appended] = {}
-        self._in_doubt: list[Statement] = []
+        self._in_doubt: list[Statement] = []  # the transaction whose commit is not confirmed yet
         self._heartbeat_s = time.monotonic()
         self._is_released = False
 

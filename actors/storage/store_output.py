@@ -113,8 +113,8 @@ class StoreOutput:
     def check_writer(self) -> None:
         """Raise OutputError if another cluster with a store writes to `output.path`."""
         with contextlib.suppress(FileNotFoundError):
-            if (found := self.disk.read(STORE_MARKER).decode(errors="replace")) != self._cluster:
-                reason = f"is the matched output of cluster {found!r}: choose another output.path"
+            if (owner := self.disk.read(STORE_MARKER).decode(errors="replace")) != self._cluster:
+                reason = f"is the matched output of cluster {owner!r}: choose another output.path"
                 raise OutputError(reason, file=str(self.disk))
 
     def take_over(self, slot: int, claim: Claim, settings: TidySettings, retry: Retry) -> StoreLog:
@@ -153,14 +153,14 @@ class StoreOutput:
 
     def _abandoned(self, slots: Collection[int]) -> dict[int, int]:
         """Return those of the slots that have no live owner, each with the rank of its last owner."""
-        first = {slot: found for slot, found in self._silent(ABANDONED_S).items() if slot in slots}
-        if not all(is_released for _, is_released in first.values()):
+        silent = {slot: owner for slot, owner in self._silent(ABANDONED_S).items() if slot in slots}
+        if not all(is_released for _, is_released in silent.values()):
             # A primary without its synchronous standby answers reads, but delays all commits, including heartbeats.
             self.write_ahead.query(("UPDATE output_logs SET log = log WHERE log = %s", (self._log,)))
             time.sleep(CONFIRM_S)
-            second = self._silent(ABANDONED_S)
-            first = {slot: found for slot, found in first.items() if second.get(slot) == found}
-        return {slot: rank for slot, (rank, _) in first.items()}
+            still_silent = self._silent(ABANDONED_S)
+            silent = {slot: owner for slot, owner in silent.items() if still_silent.get(slot) == owner}
+        return {slot: rank for slot, (rank, _) in silent.items()}
 
     def seal_ended(self, wait_s: float = 0.0) -> Adopted:
         if not wait_s:

@@ -53,6 +53,10 @@ class RecordedAlarm(NamedTuple):
     ended_s: float | None = None
     note: str = ""
 
+    @property
+    def store_key(self) -> tuple[object, ...]:
+        return self.first[:5]  # the fields that identify a result
+
 
 class AlarmLedger:
     """Pairs results into records, without I/O. The caller stores and clears `changes`."""
@@ -92,25 +96,25 @@ class AlarmLedger:
         if what in STARTS:
             self._change(new)
 
-    def _change(self, one: RecordedAlarm) -> None:
-        self.changes[one.first[:5]] = one
-        self._keep(one)
+    def _change(self, record: RecordedAlarm) -> None:
+        self.changes[record.store_key] = record
+        self._keep(record)
 
-    def _keep(self, one: RecordedAlarm) -> None:
-        if one.ended_s is None:
-            self._active[one.first.alarm] = one
+    def _keep(self, record: RecordedAlarm) -> None:
+        if record.ended_s is None:
+            self._active[record.first.alarm] = record
             if len(self._active) > self._capacity:
-                self.changes[self._active.pop(next(iter(self._active))).first[:5]] = None
+                self.changes[self._active.pop(next(iter(self._active))).store_key] = None
             return
-        self._ended[one.first.condition].append(one)
+        self._ended[record.first.condition].append(record)
         self._ended_count += 1
         if self._ended_count > self._capacity:
             largest = max(self._ended.values(), key=len)  # a flapping condition must not erase the others' history
-            oldest = largest.popleft().first
-            self.changes[oldest[:5]] = None
+            oldest = largest.popleft()
+            self.changes[oldest.store_key] = None
             self._ended_count -= 1
             if not largest:
-                del self._ended[oldest.condition]
+                del self._ended[oldest.first.condition]
 
 
 class AlarmHistory:

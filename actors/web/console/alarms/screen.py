@@ -164,7 +164,7 @@ class AlarmsScreen:
 
     async def loaded(self, caller: Caller) -> None:
         """Wait for the caller's alarms, for a command that cannot ask again as the page does."""
-        async with _answering():
+        async with _time_limit():
             while (await self._views.of(caller).active())[0] == "loading":
                 pass  # `active` has waited
 
@@ -177,16 +177,16 @@ class AlarmsScreen:
     # Alarms ------------------------------------------------------------------------------------------------------
 
     def _shared(self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
-        return lambda caller, asked: self._watch.answers.get(
-            (repr(asked), caller.scope, self._changes), lambda: ask(caller, asked), ALARMS_FRESH_S
+        return lambda caller, body: self._watch.answers.get(
+            (repr(body), caller.scope, self._changes), lambda: ask(caller, body), ALARMS_FRESH_S
         )
 
-    async def _alarms(self, caller: Caller, asked: _Search) -> Document:
+    async def _alarms(self, caller: Caller, body: _Search) -> Document:
         """List the unacknowledged alarms first, and among them the most severe and then the newest."""
         state, starts = await self._views.of(caller).active()
         if state == "unavailable" and not starts:
             raise Unavailable("the cluster does not answer, so the alarms are unknown")
-        permission, device = caller.permission, await self._identity(caller, asked.device)
+        permission, device = caller.permission, await self._identity(caller, body.device)
         note, scope = STATE_NOTES[state], scope_of(permission.receives)
         records: Records = {}
         try:
@@ -199,17 +199,17 @@ class AlarmsScreen:
         except (KittiwakeError, TimeoutError):
             definitions, mutes, note = {}, [], note or "The mutes and the rules cannot be read, so they are not shown."
         active = unacknowledged = critical = found = 0
-        first: list[tuple[bool, int, float, int, AlarmResult]] = []  # a heap
+        top: list[tuple[bool, int, float, int, AlarmResult]] = []  # a min-heap of the alarms to show, by rank
         async for one in in_turns(list(starts)):
             is_new = not records or visible(records, one, scope) is None
             active, unacknowledged = active + 1, unacknowledged + is_new
             severity = _severity(one, definitions)
             critical += severity == "critical"
-            if _is_found(one, asked.search, device, definitions):
+            if _matches_search(one, body.search, device, definitions):
                 found += 1
-                push = heapq.heappush if len(first) < self._shown else heapq.heappushpop
-                push(first, (is_new, SEVERITIES.index(severity), one.at_s, -found, one))
-        listed, rights = [one for *_, one in sorted(first, reverse=True)], MuteRights(permission)
+                push = heapq.heappush if len(top) < self._shown else heapq.heappushpop
+                push(top, (is_new, SEVERITIES.index(severity), one.at_s, -found, one))
+        listed, rights = [one for *_, one in sorted(top, reverse=True)], MuteRights(permission)
         rows = await self._rows(caller, listed, definitions, records)
         async for one, row in in_turns(zip(listed, rows, strict=True)):
             attributes, condition = one.attributes(), definitions.get(one.condition)
@@ -217,7 +217,7 @@ class AlarmsScreen:
             row["muted_until_s"] = muted_until(mutes, attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
         latest = (await self._devices.devices_of(caller, [device]))[0] if self._devices and device else None
-        if asked.device:
+        if body.device:
             mutes = [one for one in mutes if latest and _has_values(latest[1], one.device)]
         known = (one for one in definitions.values() if rule_text(one, permission))
         return {
@@ -233,9 +233,9 @@ class AlarmsScreen:
             "thresholds": [each for one in known for each in thresholds_of(one, latest[1])] if latest else [],
         }
 
-    async def _past(self, caller: Caller, asked: _Past) -> Document:
+    async def _past(self, caller: Caller, body: _Past) -> Document:
         """List the alarms that have ended, newest first, as far as the user could have received them."""
-        permission, device = caller.permission, await self._identity(caller, asked.device)
+        permission, device = caller.permission, await self._identity(caller, body.device)
         try:
             permission.check_past(0)
             form = permission.joined(tree_of_text(results_filter()), WIDEST_LIMITS)
@@ -249,12 +249,11 @@ class AlarmsScreen:
 
         ended = [(one.ended_s, one) for one in await self._history.alarms() if one.ended_s is not None]
         records, definitions = await self._acknowledgements.records(), await self._definitions()
-        oldest_s, before_s = time.time() - permission.past_us / 1e6, asked.before_s or math.inf
+        oldest_s, before_s = time.time() - permission.past_us / 1e6, body.before_s or math.inf
         found: list[history.RecordedAlarm] = []
         async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
-            is_wanted = (
-                ended_s < before_s and one.latest[0] >= oldest_s and _is_found(one.first, asked.search, device, {})
-            )
+            is_in_period = ended_s < before_s and one.latest[0] >= oldest_s
+            is_wanted = is_in_period and _matches_search(one.first, body.search, device, {})
             if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
                 found.append(one)
                 if len(found) > self._shown:
@@ -280,7 +279,7 @@ class AlarmsScreen:
         ]
         devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
-            condition, seen = definitions.get(start.condition), visible(records, start, scope)
+            condition, ack = definitions.get(start.condition), visible(records, start, scope)
             omitted, has_values = (*self._not_measured, *key), start.what == "entered"
             row: Document = {
                 "activation": start.activation,
@@ -293,7 +292,7 @@ class AlarmsScreen:
                 "since_s": start.since_s if start.what != "left" else None,
                 "values": values_of(attributes, condition, omitted) if has_values else (),
                 "current": values_of(device[1], condition, omitted) if device and has_values else None,
-                "acknowledged": seen and {"by": seen.by, "at_s": seen.at_s, "note": seen.note},
+                "acknowledged": ack and {"by": ack.by, "at_s": ack.at_s, "note": ack.note},
             }
             rows.append(row)
         return rows
@@ -302,15 +301,15 @@ class AlarmsScreen:
         """Return the attribute values that identify a device: {} without a name, and None for an unknown name."""
         return await self._devices.identity(caller, name) if name and self._devices else {}
 
-    async def _acknowledge(self, caller: Caller, asked: _Acknowledged) -> Document:
+    async def _acknowledge(self, caller: Caller, body: _Acknowledged) -> Document:
         _check_right(caller)
-        own, wanted = await self._active(caller), {asked.activation, *asked.activations} - {None}
+        own, wanted = await self._active(caller), {body.activation, *body.activations} - {None}
         chosen = [one async for one in in_turns(own) if one.activation in wanted]
         ended = len(wanted) - len(chosen)  # another tenant's alarm gets the same answer
-        if asked.search is not None:
+        if body.search is not None:
             definitions = await self._definitions()
-            chosen += [one async for one in in_turns(own) if _is_found(one, asked.search, {}, definitions)]
-        elif not chosen and not asked.activations:
+            chosen += [one async for one in in_turns(own) if _matches_search(one, body.search, {}, definitions)]
+        elif not chosen and not body.activations:
             raise RejectedError("this alarm is no longer active" if wanted else "the request names no alarm")
         known = None
         with contextlib.suppress(KittiwakeError):  # the next request deletes the outdated acknowledgements
@@ -318,7 +317,7 @@ class AlarmsScreen:
             known = await self._active(replace(caller, session=None)) + [one.first for one in past]
         scope = scope_of(caller.permission.receives)
         async with self._changing():
-            count = await self._acknowledgements.add(chosen, caller.name, scope, asked.note, known)
+            count = await self._acknowledgements.add(chosen, caller.name, scope, body.note, known)
         return {"acknowledged": count, "ended": ended}
 
     async def _active(self, caller: Caller) -> list[AlarmResult]:
@@ -332,11 +331,11 @@ class AlarmsScreen:
     async def _mutes(self) -> list[Mute]:
         return await self._watch.answers.get(("mutes", self._changes), self._watch.admin().mutes, ALARMS_FRESH_S)
 
-    async def _mute(self, caller: Caller, asked: _Muted) -> Document:
+    async def _mute(self, caller: Caller, body: _Muted) -> Document:
         _check_right(caller)
-        permission, name, device = caller.permission, asked.condition, await self._identity(caller, asked.device)
-        if asked.activation is not None:
-            start = next((one for one in await self._active(caller) if one.activation == asked.activation), None)
+        permission, name, device = caller.permission, body.condition, await self._identity(caller, body.device)
+        if body.activation is not None:
+            start = next((one for one in await self._active(caller) if one.activation == body.activation), None)
             if start is None:
                 raise RejectedError("this alarm is no longer active")
             name, device = start.condition, device_in(start.attributes())
@@ -350,17 +349,17 @@ class AlarmsScreen:
             if not targets:
                 raise Forbidden("this user may mute only the alarms of its own devices and conditions")
         mute, scope = self._watch.admin().mute, scope_of(permission.receives)
-        terms: Document = {"until_s": asked.until_s, "by": caller.name, "note": asked.note, "scope": scope}
+        terms: Document = {"until_s": body.until_s, "by": caller.name, "note": body.note, "scope": scope}
         async with self._changing():
             await asyncio.gather(*(mute(*one, **terms) for one in targets.items()))
         return {}
 
-    async def _unmute(self, caller: Caller, asked: _Unmuted) -> Document:
+    async def _unmute(self, caller: Caller, body: _Unmuted) -> Document:
         _check_right(caller)
-        if not any(one.id == asked.id and _is_own(one, caller) for one in await self._mutes()):
+        if not any(one.id == body.id and _is_own(one, caller) for one in await self._mutes()):
             raise RejectedError("this mute has already ended")  # another tenant's mute gets the same answer
         async with self._changing():
-            await self._watch.admin().unmute(asked.id)
+            await self._watch.admin().unmute(body.id)
         return {}
 
     # Conditions --------------------------------------------------------------------------------------------------
@@ -393,7 +392,7 @@ class AlarmsScreen:
         }
 
     async def _list_conditions(self, caller: Caller) -> list[Document]:
-        async with _answering():
+        async with _time_limit():
             if caller.session is None:
                 return await self._watch.admin().conditions()
             async with caller.connect() as client:
@@ -404,12 +403,16 @@ class AlarmsScreen:
 
     async def _check(self, caller: Caller, draft: _Draft) -> Document:
         """Validate a draft, and return the warnings about it, its sinks, and its entry for the configuration file."""
-        one = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "", place=draft.place)
-        check_place(one)
-        options = {name: value for name, value in (("of", list(one.of)), ("severity", one.severity)) if value}
-        options |= {"place": one.place} if one.is_placed else {}
-        entry = options | {"filter": one.text} if options else one.text
-        text = yaml.safe_dump({"conditions": {one.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf)
+        definition = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "", place=draft.place)
+        check_place(definition)
+        options = {
+            name: value for name, value in (("of", list(definition.of)), ("severity", definition.severity)) if value
+        }
+        options |= {"place": definition.place} if definition.is_placed else {}
+        entry = options | {"filter": definition.text} if options else definition.text
+        text = yaml.safe_dump(
+            {"conditions": {definition.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf
+        )
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
             hints = await asyncio.to_thread(subscription_hints, draft.text)
         try:
@@ -418,14 +421,13 @@ class AlarmsScreen:
             return {"hints": hints, "yaml": text, "sinks": [], "has_sink": None}
         rows = {name: row for name, row in status.get("sinks", {}).items() if row["state"] != "disabled"}
         sinks, filters = [], {name: row["filter"] for name, row in rows.items() if "filter" in row}
-        for name, is_certain in sinks_of(one, filters).items():
+        for name, is_certain in sinks_of(definition, filters).items():
             row = rows[name]
             # A sink with another user's login gets only what that user may receive, and may be another tenant's.
             is_ours = owner_of(row["client_id"]) in (INTERNAL_USER, caller.permission.user)
             if is_ours or caller.is_operator:
-                sinks.append(
-                    {"name": name, "kind": row["kind"], "state": row["state"], "certain": is_certain and is_ours}
-                )
+                is_certain = is_certain and is_ours
+                sinks.append({"name": name, "kind": row["kind"], "state": row["state"], "certain": is_certain})
         is_unknown = not sinks and len(filters) < len(rows)
         has_sink = None if is_unknown else bool(sinks)  # a sink reports its filter once it has started
         return {"hints": hints, "yaml": text, "sinks": sinks if caller.is_operator else [], "has_sink": has_sink}
@@ -434,8 +436,8 @@ class AlarmsScreen:
         permission = caller.permission
         permission.check_past(0)
         trial = Trial(self._definition(draft), min(draft.period_s, permission.past_us / 1e6))
-        has_one = not caller.is_operator and permission.user in self._trying.values()
-        if has_one or len(self._trying) >= TRIALS_MAX + caller.is_operator:
+        has_own_trial = not caller.is_operator and permission.user in self._trying.values()
+        if has_own_trial or len(self._trying) >= TRIALS_MAX + caller.is_operator:
             raise Unavailable("other trials are running; try again in a few seconds")
         self._trying[trial] = permission.user
         try:
@@ -461,9 +463,9 @@ class AlarmsScreen:
         warning = saved.get("warning") if isinstance(saved, dict) else saved.warning
         return {"warning": warning} if warning else {}
 
-    async def _remove(self, caller: Caller, asked: _Named) -> Document:
+    async def _remove(self, caller: Caller, body: _Named) -> Document:
         async with self._changing(), self._definer(caller) as definer:
-            await definer.undefine(asked.name)
+            await definer.undefine(body.name)
         return {}
 
     def _definer(self, caller: Caller) -> contextlib.AbstractAsyncContextManager[Admin | Client]:
@@ -472,14 +474,14 @@ class AlarmsScreen:
     @contextlib.asynccontextmanager
     async def _changing(self) -> AsyncIterator[None]:
         try:
-            async with _answering("; the change may still take effect"):
+            async with _time_limit("; the change may still take effect"):
                 yield
         finally:
             self._changes += 1
 
 
 @contextlib.asynccontextmanager
-async def _answering(consequence: str = "") -> AsyncIterator[None]:
+async def _time_limit(consequence: str = "") -> AsyncIterator[None]:
     """Limit the time of a request, because a client waits for as long as the cluster is down."""
     try:
         async with asyncio.timeout(ANSWER_S):
@@ -500,7 +502,7 @@ def _severity(start: AlarmResult, definitions: dict[str, Definition]) -> str:
     return severity if severity in SEVERITIES else "warning"
 
 
-def _is_found(
+def _matches_search(
     start: AlarmResult, search: str, device: dict[str, Any] | None, definitions: dict[str, Definition]
 ) -> bool:
     search = search.casefold()

@@ -73,7 +73,7 @@ class Trial:
         run = self._shown
         if limit:
             self._notes["stop"] = f"A trial is stopped after {limit}, so this one covers only a part of the period."
-        most = heapq.nlargest(KEYS_SHOWN, run.spans.items(), key=lambda item: len(item[1]))
+        busiest = heapq.nlargest(KEYS_SHOWN, run.spans.items(), key=lambda item: len(item[1]))
         # A key in `expect` can be silent before the oldest reading.
         first_s = min([self._oldest_s, *(spans[0][0] or 0 for spans in run.spans.values())])
         from_s = max(run.until_s - run.period_s, first_s)
@@ -84,7 +84,7 @@ class Trial:
             "complete": not limit,
             "alarms": run.alarms,
             "keys": len(run.spans),
-            "rows": [{"key": _key_text(key), "spans": spans} for key, spans in most],
+            "rows": [{"key": _key_text(key), "spans": spans} for key, spans in busiest],
             "notes": [*self._notes.values(), *run.notes.values()],
         }
 
@@ -104,6 +104,7 @@ class Trial:
                 return ""
             # Older data are assumed to resemble the part that this run has added. The average would overrate a burst.
             cost_s = now_s - began_s
+            # `by_time` and `by_alarms` are the numbers of further such parts that fit within each limit.
             by_time = (MARGIN * (self._began_s + WORK_S - now_s) - cost_s) / max(cost_s - former_cost_s, 0.001)
             by_alarms = (MARGIN * ALARMS_MAX - run.alarms) / max(run.alarms - former.alarms, 1)
             growth = 1 + min(by_time, by_alarms) * (1 - former.period_s / period_s)

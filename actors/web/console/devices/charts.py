@@ -91,7 +91,7 @@ class DeviceChart:
 
     def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
         self._config, self._permitted, self._device = config, permitted, device
-        self._read: dict[int, range] = {}
+        self._read: dict[int, range] = {}  # the offsets that have been read, by slot
         self._step_ms = 1
         self._series: defaultdict[str, _Points] = defaultdict(dict)
         self._states: defaultdict[str, set[str]] = defaultdict(set)
@@ -128,6 +128,7 @@ class DeviceChart:
             read = self._read.get(slot, range(0))
             if read.stop <= first:
                 read = range(stop, stop)
+            # Extend the range that has been read: first forwards over new rows, and then backwards over older ones.
             while read.stop < stop or read.start > first:
                 if read.stop < stop:
                     offsets = range(read.stop, min(read.stop + step, stop))
@@ -185,10 +186,10 @@ class DeviceChart:
             state, amount = (self._state(name, value), 0) if isinstance(value, bool | str) else (None, value)
             point = _Point(1, amount, amount, amount, accepted_s, time_s, is_misdated)
             _put(self._series[name], (round(1000 * time_s) // self._step_ms, state), point)
-        while (sizes := list(map(len, self._series.values()))) and (
-            max(sizes) > POINTS_MAX or sum(sizes) > ALL_POINTS_MAX
-        ):
-            self._step_ms *= 2
+        while sizes := list(map(len, self._series.values())):
+            if max(sizes) <= POINTS_MAX and sum(sizes) <= ALL_POINTS_MAX:
+                break
+            self._step_ms *= 2  # merge each pair of neighbouring steps
             for name, points in self._series.items():
                 wider = self._series[name] = {}
                 for (number, state), point in points.items():

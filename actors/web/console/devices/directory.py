@@ -94,7 +94,7 @@ class Directory:
         self._applied: set[str] = set()
         """The retirements that were applied after the index had all earlier readings."""
         self._updating: asyncio.Task[None] | None = None
-        self._updated_s = self._patient_until_s = -math.inf
+        self._updated_s = self._wait_until_s = -math.inf
         self._reading, self.scanning = asyncio.Lock(), asyncio.Lock()
         """One query and one scan for a chart run at a time, so that a customer's requests cannot crowd out others'."""
 
@@ -104,13 +104,13 @@ class Directory:
         idle_s = self.used_s - self._updated_s
         if self._updating is None or (self._updating.done() and idle_s >= FRESH_S):
             self._updating = asyncio.create_task(self._update())
-            self._patient_until_s = self.used_s + WAIT_LIMIT_S * (idle_s > 3 * FRESH_S)
+            self._wait_until_s = self.used_s + (WAIT_LIMIT_S if idle_s > 3 * FRESH_S else 0)
 
     async def refresh(self) -> None:
         """Start an update if one is due. After a pause, wait up to WAIT_LIMIT_S for it."""
         self.start_update()
-        if self._updating is not None and self._patient_until_s > self.used_s:
-            await asyncio.wait([self._updating], timeout=self._patient_until_s - self.used_s)
+        if self._updating is not None and self._wait_until_s > self.used_s:
+            await asyncio.wait([self._updating], timeout=self._wait_until_s - self.used_s)
 
     def close(self) -> None:
         if self._updating is not None:
@@ -173,13 +173,13 @@ class Directory:
             return clock_s, False, False
         from actors.web.console.devices import scanning
 
-        for slot, there in output.slots().items():
-            first = max(follower.resume_at(output, slot, positions.get(slot)), there.first)
+        for slot, span in output.slots().items():
+            first = max(follower.resume_at(output, slot, positions.get(slot)), span.first)
             unread = [one for one in output.segments(slot, first) if one.time_last_us > oldest_s * 1e6]
             if not unread:
                 continue
             first = max(first, unread[0].first)
-            offsets = range(first, min(first + scanning.step_rows(output, slot, first, there.next), there.next))
+            offsets = range(first, min(first + scanning.step_rows(output, slot, first, span.next), span.next))
             batches = list(scanning.readings_in(output, slot, offsets, self.permitted, config.device_keys))
             accepted_us = max((one.time_last_us for one in unread if one.first < offsets.stop), default=0)
             index.add(scanning.sightings_in(batches))
@@ -195,17 +195,16 @@ class Directory:
 def _real_devices(former: DeviceIndex, config: Config) -> Iterator[Sighting]:
     """Yield the devices of an index of format 1, whose readings may have expired. It listed side topics too."""
     reader = topic_reader(config)
-    for one in former.devices():
-        is_side = (
-            one.topic and (side := reader.meaning(one.topic).side) and side.kind not in (READING, LOCATION_OR_WILL)
-        )
+    for device in former.devices():
+        side = reader.meaning(device.topic).side if device.topic else None
+        is_side = side and side.kind not in (READING, LOCATION_OR_WILL)
         # If the last message was no reading, the device was last seen with its newest other value.
-        earlier = [at_s for name, (_, at_s) in one.values.items() if name not in one.names]
-        if is_side and (one.name == one.topic or not earlier):
+        earlier = [at_s for name, (_, at_s) in device.values.items() if name not in device.names]
+        if is_side and (device.name == device.topic or not earlier):
             continue
-        values = {name: value for name, (value, _) in one.values.items()}
-        name = (device_name(values, config.device_keys) or one.name)[:NAME_CHARACTERS]
-        seen_s = max(earlier) if is_side else one.seen_s
-        for at_s in {min(at_s, seen_s) for _, at_s in one.values.values()}:
-            then = {name: value for name, (value, own_s) in one.values.items() if min(own_s, seen_s) == at_s}
-            yield Sighting(name, one.publisher, at_s, then, None, one.beats)
+        values = {name: value for name, (value, _) in device.values.items()}
+        name = (device_name(values, config.device_keys) or device.name)[:NAME_CHARACTERS]
+        seen_s = max(earlier) if is_side else device.seen_s
+        for at_s in {min(at_s, seen_s) for _, at_s in device.values.values()}:
+            then = {name: value for name, (value, own_s) in device.values.items() if min(own_s, seen_s) == at_s}
+            yield Sighting(name, device.publisher, at_s, then, None, device.beats)

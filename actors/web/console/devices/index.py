@@ -63,7 +63,7 @@ create table if not exists gateway (name text primary key, seen real);
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 """
 _SEEN_AGAIN: Final = "on conflict do update set seen = max(seen, excluded.seen)"
-_FOUND: Final = "device.seen > max(:since, 0) and instr(words, :search) and (not :silent or due < :clock)"
+_MATCH: Final = "device.seen > max(:since, 0) and instr(words, :search) and (not :silent or due < :clock)"
 # "0" follows "/", so the range holds the topics below a level.
 _BELOW: Final = (
     "topic.seen > :since and topic.name >= :topic and topic.name < substr(:topic, 1, length(:topic) - 1) || '0'"
@@ -127,42 +127,42 @@ class Device(msgspec.Struct, array_like=True):
         """When the device becomes silent. The map draws a hollow marker after as many intervals."""
         return 0 if self.is_offline else self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
 
-    def take(self, one: Sighting) -> bool:
+    def take(self, sighting: Sighting) -> bool:
         """Add a sighting, and return whether it is a reading."""
-        about = about_of({CONTENT: one.content}) if one.content else None
+        about = about_of({CONTENT: sighting.content}) if sighting.content else None
         if about is None or about.kind not in AVAILABILITY:
-            self._take_reading(one)
+            self._take_reading(sighting)
             for name, value in about.names.items() if about else ():
-                self.values.setdefault(name, (value, one.seen_s))
+                self.values.setdefault(name, (value, sighting.seen_s))
             return True
         if about.kind == "online":
-            self.online_s = max(self.online_s, one.seen_s)
+            self.online_s = max(self.online_s, sighting.seen_s)
         else:
-            self.offline_s = max(self.offline_s, one.seen_s)
+            self.offline_s = max(self.offline_s, sighting.seen_s)
         return False
 
-    def _take_reading(self, one: Sighting) -> None:
-        self.beats = sorted({*self.beats, *one.beats})[-BEATS:]
-        names, values, seen_s = _shown_names(tuple(one.attributes)), self.values, one.seen_s
+    def _take_reading(self, row: Sighting) -> None:
+        self.beats = sorted({*self.beats, *row.beats})[-BEATS:]
+        names, values, seen_s = _shown_names(tuple(row.attributes)), self.values, row.seen_s
         for name in names:
             if seen_s >= self.seen_s or name not in values or values[name][1] <= seen_s:
-                value = one.attributes[name]
+                value = row.attributes[name]
                 is_long = type(value) is str and len(value) > NAME_CHARACTERS
                 values[name] = f"{value:.{NAME_CHARACTERS}}…" if is_long else value, seen_s
         if len(self.values) > VALUES_MAX:
             self.values = dict(sorted(self.values.items(), key=lambda entry: -entry[1][1])[:VALUES_MAX])
             self.has_more_values = True
-        if one.seen_s >= self.seen_s:
+        if row.seen_s >= self.seen_s:
             # A long content continues in other attributes.
-            content = take_content(one.attributes | {CONTENT: one.content}) if one.content else None
+            content = take_content(row.attributes | {CONTENT: row.content}) if row.content else None
             self.payload = None if content is None else content.payload[:KEPT_BYTES]
             self.payload_bytes = 0 if content is None else len(content.payload)
-            self.seen_s, self.publisher, self.is_forwarded = one.seen_s, one.publisher, _is_forwarded(one)
-            self.topic, self.names = _topic_of(one), [name for name in names if name in self.values]
+            self.seen_s, self.publisher, self.is_forwarded = row.seen_s, row.publisher, _is_forwarded(row)
+            self.topic, self.names = _topic_of(row), [name for name in names if name in self.values]
 
 
 class Search(NamedTuple):
-    """Which devices to list, and the times by which they are judged."""
+    """Which devices to list, and the times that decide which are visible and which are silent."""
 
     since: float
     """Earlier readings are hidden from the visitor."""
@@ -181,11 +181,11 @@ _creating = threading.Lock()
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(Device).decode
 
 
-def _row_of(one: Device, is_new: bool) -> tuple[object, ...]:
-    words = f"{one.name}\n{one.topic}\n{one.publisher}".casefold()
-    # With each number's length before it, truck-3 sorts before truck-29. An update keeps the stored place.
-    place = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", one.name) if is_new else ""
-    return one.name, one.seen_s, one.due_s, words, place, _encode(one)
+def _row_of(device: Device, is_new: bool) -> tuple[object, ...]:
+    words = f"{device.name}\n{device.topic}\n{device.publisher}".casefold()
+    # With each number's length before it, truck-3 sorts before truck-29. An update keeps the stored key.
+    sort_key = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", device.name) if is_new else ""
+    return device.name, device.seen_s, device.due_s, words, sort_key, _encode(device)
 
 
 @lru_cache(maxsize=64)  # a fleet has few kinds of reading
@@ -193,13 +193,15 @@ def _shown_names(names: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(name for name in names if name not in INTERNAL and not name.startswith(HIDDEN))
 
 
-def _topic_of(one: Sighting) -> str:
-    topic = one.attributes.get("topic")
+def _topic_of(sighting: Sighting) -> str:
+    topic = sighting.attributes.get("topic")
     return topic[:NAME_CHARACTERS] if isinstance(topic, str) else ""
 
 
-def _is_forwarded(one: Sighting) -> bool:
-    return "edge.publisher" in one.attributes and ORIGIN_CLUSTER not in one.attributes  # a link keeps the stamp
+def _is_forwarded(sighting: Sighting) -> bool:
+    return (
+        "edge.publisher" in sighting.attributes and ORIGIN_CLUSTER not in sighting.attributes
+    )  # a link keeps the stamp
 
 
 @contextlib.contextmanager
@@ -232,21 +234,21 @@ class DeviceIndex:
         self._execute("replace into upto values (?, ?, ?)", (slot, *position))
 
     def _add(self, sightings: list[Sighting]) -> None:
-        names = [one.device for one in sightings]
+        names = [sighting.device for sighting in sightings]
         known = self._execute(f"select name, record from device where name in ({','.join('?' * len(names))})", names)
         devices = {name: _decode(record) for name, record in known}
         topics, gateways, stored = [], [], set(devices)
-        for one in sightings:
-            if one.device not in devices:
-                devices[one.device] = Device(one.device)
-            if devices[one.device].take(one) and (topic := _topic_of(one)):
-                topics.append((f"{topic}/", one.device, one.seen_s))
-            if _is_forwarded(one):
-                gateways.append((one.publisher, one.seen_s))
+        for sighting in sightings:
+            if sighting.device not in devices:
+                devices[sighting.device] = Device(sighting.device)
+            if devices[sighting.device].take(sighting) and (topic := _topic_of(sighting)):
+                topics.append((f"{topic}/", sighting.device, sighting.seen_s))
+            if _is_forwarded(sighting):
+                gateways.append((sighting.publisher, sighting.seen_s))
         self._execute_many(
             "insert into device values (?1, ?2, ?3, ?4, ?5, ?6) on conflict do update set (seen, due, words, record) = "
             "(?2, ?3, ?4, ?6)",
-            (_row_of(one, name not in stored) for name, one in devices.items()),
+            (_row_of(device, name not in stored) for name, device in devices.items()),
         )
         self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", topics)
         self.add_gateways(gateways)
@@ -256,9 +258,9 @@ class DeviceIndex:
 
     def trim(self, before_s: float) -> None:
         """Delete what has been silent since a time, and what exceeds ROWS_MAX."""
-        for table, most in ROWS_MAX.items():
+        for table, capacity in ROWS_MAX.items():
             self._execute(f"delete from {table} where seen < ?", (before_s,))
-            if (excess := self._count(table) - most) > 0:
+            if (excess := self._count(table) - capacity) > 0:
                 oldest = f"select rowid from {table} order by seen limit ?"
                 self._execute(f"delete from {table} where rowid in ({oldest})", (excess,))
 
@@ -274,10 +276,10 @@ class DeviceIndex:
 
     def by_values(self, attributes: Sequence[str]) -> dict[Values, list[str]]:
         """Group all devices' names by their last values of some attributes. As in a rule, 17 is not "17"."""
-        found: dict[Values, list[str]] = {}
-        for one in self.devices():
-            found.setdefault(tuple(map(one.latest.get, attributes)), []).append(one.name)
-        return found
+        groups: dict[Values, list[str]] = {}
+        for device in self.devices():
+            groups.setdefault(tuple(map(device.latest.get, attributes)), []).append(device.name)
+        return groups
 
     def retire(self, retired: Sequence[RetiredDevice]) -> int:
         """Delete the devices that have sent no reading since they were retired, and return their number."""
@@ -309,14 +311,14 @@ class DeviceIndex:
             select substr(rest, 1, instr(rest, '/') - 1) as level, count(distinct device),
                 count(distinct iif(due < :clock, device, null)) as silent, max(seen), count(*) over ()
             from (select substr(topic.name, length(:topic) + 1) as rest, device, due, topic.seen
-                from topic join device on device.name = device where {below} and {_FOUND})
+                from topic join device on device.name = device where {below} and {_MATCH})
             where rest != '' group by level
             order by silent = 0, rtrim(level, '0123456789'), length(level), level limit {PAGE_ROWS}"""
         return self._execute(statement, search._asdict()).fetchall()
 
     def _found(self, columns: str, search: Search, rest: str = "") -> list[Any]:
         below = f"and name in (select device from topic where {_BELOW})" if search.topic else ""
-        return self._execute(f"select {columns} from device where {_FOUND} {below} {rest}", search._asdict()).fetchall()
+        return self._execute(f"select {columns} from device where {_MATCH} {below} {rest}", search._asdict()).fetchall()
 
     def _count(self, table: str) -> int:
         return int(self._execute(f"select count(*) from {table}").fetchone()[0])

@@ -80,19 +80,21 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
     # Each kind counts as a device of its own here, so that a will neither hides a reading nor shortens the interval.
     devices = _codes(rows["device"]) * (1 + len(AVAILABILITY)) + _codes(rows["kind"])
     kept = [_last_of(devices, _codes(_texts(rows, "topic")))]
-    for kind in ATTRIBUTE_COLUMNS:
-        bounds = rows[kind].offsets.to_numpy()
-        names = (rows[kind].values if kind == "nulls" else rows[kind].keys)[bounds[0] : bounds[-1]]
+    for column in ATTRIBUTE_COLUMNS:  # each holds the attributes of one type
+        bounds = rows[column].offsets.to_numpy()
+        names = (rows[column].values if column == "nulls" else rows[column].keys)[bounds[0] : bounds[-1]]
         row_of_entry = np.repeat(np.arange(len(rows)), np.diff(bounds))
         kept.append(row_of_entry[_last_of(devices[row_of_entry], _codes(names))])
-    places = np.unique(np.concatenate(kept))
+    kept_rows = np.unique(np.concatenate(kept))
 
+    # A beat is a period of BEAT_S in which a device has published. Sort the distinct pairs of device and beat, packed
+    # into one integer each, so that `beats[begin:end]` are the last BEATS beats of a kept row's device.
     beats = rows["time_accepted"].view(pa.int64()).to_numpy() // (BEAT_S * 1_000_000)
     owners, beats = np.divmod(np.unique(devices << 32 | beats), 1 << 32)
-    ends = np.searchsorted(owners, devices[places], "right")
-    begins = np.maximum(np.searchsorted(owners, devices[places]), ends - BEATS)
+    ends = np.searchsorted(owners, devices[kept_rows], "right")
+    begins = np.maximum(np.searchsorted(owners, devices[kept_rows]), ends - BEATS)
 
-    rows = rows.take(fixed(places))
+    rows = rows.take(fixed(kept_rows))
     columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), _texts(rows, CONTENT).to_pylist()
     for (attributes, seen_s), name, publisher, content, begin, end in zip(
         timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), strict=True
@@ -112,14 +114,15 @@ def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
         return pa.array(map(read, abouts), pa.string()).take(marks.indices)
 
     def part(name: str) -> pa.Array:
-        found = _texts(rows, name)
-        found = pc.if_else(pc.equal(found, ""), None, found)
-        if not found.null_count:
-            return found
+        """Return each row's value of an attribute as text, or else the value in its mark, or else null."""
+        texts = _texts(rows, name)
+        texts = pc.if_else(pc.equal(texts, ""), None, texts)
+        if not texts.null_count:
+            return texts
         integers = pc.map_lookup(rows["integers"], name, "first").cast(pa.string())
         numbers = pc.map_lookup(rows["numbers"], name, "first").dictionary_encode()
         numbers = pa.array(map(station_name, numbers.dictionary.to_pylist()), pa.string()).take(numbers.indices)
-        return pc.coalesce(found, integers, numbers, marked(lambda about: about.names.get(name) or None))
+        return pc.coalesce(texts, integers, numbers, marked(lambda about: about.names.get(name) or None))
 
     *parts, names = map(part, keys)
     if names.null_count:
@@ -144,6 +147,7 @@ def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
 
 
 def _codes(texts: pa.Array) -> _Numbers:
+    """Number the distinct texts, and return each row's number."""
     codes: _Numbers = texts.dictionary_encode(null_encoding="encode").indices.to_numpy().astype(np.int64)
     return codes
 
