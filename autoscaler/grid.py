@@ -103,10 +103,7 @@ class Bounds(NamedTuple):
         return any(self.shapes())
 
     def with_partitions(self, count: int) -> Bounds:
-        """Return a copy of these limits that requires at least `count` partitions.
-
-        If the other limits do not allow that many, it requires as many as they allow.
-        """
+        """Return these limits with a minimum of `count` partitions, or of as many as the other limits allow."""
         for partitions in range(min(count, self.most), self.min_partitions, -1):
             if (raised := self._replace(min_partitions=partitions)).allow_any():
                 return raised
@@ -119,7 +116,7 @@ def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
     They form the upper convex hull of capacity over size. A grid below it, such as 3 x 1 between 2 x 1 and 2 x 2, would
     move subscriptions for a small gain, only to move them back later. `work` gives a matcher's work by partitions.
     """
-    best: dict[int, tuple[float, int]] = {}
+    best: dict[int, tuple[float, int]] = {}  # size -> (highest capacity, partitions of that grid)
     for partitions, counts in bounds.shapes():
         matching, changing = work(partitions)
         for copies in counts:
@@ -130,7 +127,7 @@ def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
     for size, (capacity, _) in sorted(best.items()):
         if hull and capacity <= hull[-1][1]:
             continue
-        while len(hull) > 1:
+        while len(hull) > 1:  # drop the last point while it is below the line from its predecessor to the new one
             (first, low), (second, middle) = hull[-2:]
             if middle >= (low + (capacity - low) * (second - first) / (size - first)) * (1 - EPSILON):
                 break

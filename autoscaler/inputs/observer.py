@@ -22,8 +22,6 @@ from cluster.metrics.observed import Observed
 STALE = 3.0
 """Number of intervals without a report after which a broker process's metrics count as unknown."""
 
-NOTIFICATIONS = {CONNECTION_POINT: "notifications", EXIT_POINT: "notifications"}
-
 
 class _Load(NamedTuple):
     """A node's core count, its busy cores, and the cores used by the reporting process, in one interval."""
@@ -159,19 +157,18 @@ class Observer:
             if known is not None and known.load is not None and one.useful_share is not None:
                 own = known.load.own / observed.slices[peer].in_process  # counts a shared process once
                 by_host[observed.slices[peer].host].append(known.load._replace(own=own))
-        found = []
+        nodes = []
         for host, loads in by_host.items():
             if not loads:
                 return ()
             # Each slice reports the load of the whole node, by its own clock.
             busy, slices_busy = sum(one.busy for one in loads) / len(loads), sum(one.own for one in loads)
-            number = max(one.cores for one in loads)
-            found.append(
-                NodeSignals(host=host, cores=number, busy=min(busy, number), slices=min(busy, number, slices_busy))
-            )
+            count = max(one.cores for one in loads)
+            busy = min(busy, count)
+            nodes.append(NodeSignals(host=host, cores=count, busy=busy, slices=min(busy, slices_busy)))
         if set(by_host) <= set(cores):  # otherwise `cores` uses different addresses for the same nodes
-            found += [NodeSignals(host=host, cores=number) for host, number in cores.items() if host not in by_host]
-        return tuple(sorted(found, key=lambda one: one.host))
+            nodes += [NodeSignals(host=host, cores=count) for host, count in cores.items() if host not in by_host]
+        return tuple(sorted(nodes, key=lambda one: one.host))
 
     def _placement_s(self, observed: Observed) -> float | None:
         """Return the duration of the cluster operation (such as a resize) finished since the last call, or None."""
@@ -185,14 +182,14 @@ class Observer:
 def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSignals:
     counters = report.counters
     useful = rate((earlier, report), "useful_us")
-    notifications = NOTIFICATIONS.get(peer.layer)
+    sends_notifications = peer.layer in (CONNECTION_POINT, EXIT_POINT)
     return SliceSignals(
         layer=peer.layer,
         slot=peer.slot,
         useful_share=None if useful is None else min(useful / 1e6, 1.0),
         match_ms=_spread(earlier, report) if peer.layer == MATCHER else None,
         publications_per_s=rate((earlier, report), *PROCESSED_COUNTERS[peer.layer]),
-        notifications_per_s=None if notifications is None else rate((earlier, report), notifications),
+        notifications_per_s=rate((earlier, report), "notifications") if sends_notifications else None,
         subscriptions=counters.get("subscriptions") if peer.layer == MATCHER else None,
         changes_per_s=rate((earlier, report), "changes") if peer.layer == MATCHER else None,
         divided_per_s=rate((earlier, report), "folded_divided") if peer.layer == CONNECTION_POINT else None,

@@ -21,10 +21,7 @@ from typing import Any, NamedTuple, Protocol
 from cluster.messages import Store
 
 ASIDE = 1 << 62
-"""The first queue position of the range reserved for paused subscriptions' notifications.
-
-It is far above any normal position.
-"""
+"""The first queue position for paused subscriptions' notifications, far above any normal position."""
 BACKLOG = 100_000
 """The number of writes and callbacks that may wait for the store before logins to durable sessions are refused.
 

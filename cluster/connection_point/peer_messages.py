@@ -15,7 +15,7 @@ from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained, part_for
 from cluster.connection_point.migration.arrivals import ConnectionArrivals
 from cluster.connection_point.parts import Parts
-from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.records import Connection
 from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
@@ -200,7 +200,9 @@ class PeerMessages:
                     and slot_of(client) == self._membership.slot
                     and session.key == client
                     # A moving client briefly has two sessions, and closes the old one itself.
-                    and not (same_instance and (parts.client_departure.may_move(session) or self._is_mqtt(session)))
+                    and not (
+                        same_instance and (parts.client_departure.may_move(session) or self._table.is_mqtt(session))
+                    )
                 ):
                     parts.takeovers.close_after_packets(
                         session, partial(parts.login.take_over, session, same_instance=same_instance)
@@ -220,9 +222,6 @@ class PeerMessages:
                 raise AssertionError(
                     f"{Peer(CONNECTION_POINT, self._membership.slot)} got {type(message).__name__} from {peer}"
                 )
-
-    def _is_mqtt(self, session: Session) -> bool:
-        return session.connection is not None and self._table.connections[session.connection].is_mqtt
 
     def _change_view(self, peer: Peer, message: Message) -> None:
         """Handle a step of a view change or a recovery."""

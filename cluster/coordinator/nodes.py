@@ -137,10 +137,9 @@ class Machines:
             machine.heard_ms = min(machine.heard_ms + stalled_ms, now_ms)
         if self._is_isolated():
             self._isolated_ms = now_ms
+        was_cut_off = self._isolated_ms and now_ms - self._isolated_ms <= self.lost_ms
         for machine in self.known.values():
-            if now_ms - machine.heard_ms > self.lost_ms and (
-                not self._isolated_ms or now_ms - self._isolated_ms > self.lost_ms
-            ):
+            if now_ms - machine.heard_ms > self.lost_ms and not was_cut_off:
                 machine.is_silent = True
 
     def _is_quiet(self, machine: Machine) -> bool:

@@ -43,10 +43,7 @@ def _names_matchers(request: dict[str, Any]) -> bool:
 
 
 def _serving_only(target: Target, view: View) -> Target:
-    """Return the scaling target with only the matchers that already receive traffic.
-
-    Matchers that are still loading subscriptions are left out.
-    """
+    """Return the scaling target without the matchers that are still loading subscriptions."""
     grid = view.serving_matchers
     return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 
@@ -226,8 +223,9 @@ class ScaleRequests:
                 raise TargetError("each worker needs its own process, but processes.placement is shared; use auto")
             return self._only_workers(wanted_target(present, {"connection_points": counts[WORKERS]}, [], taken))
         wanted = wanted_target(present, counts, replaced, taken)  # also validates `replaced`
+        # Replacing one slice of a worker replaces the whole worker.
         named = {Peer(*entry) for entry in replaced}
-        workers = [one for one in self._shared.kept_workers() if named.intersection(one)]
+        workers = [worker for worker in self._shared.kept_workers() if named.intersection(worker)]
         if others := sorted(wanted.peers & set().union(*workers)):
             wanted = wanted_target(present, counts, [*replaced, *others], taken)
         return self._with_workers(wanted, {*named, *others})
@@ -236,7 +234,7 @@ class ScaleRequests:
         """Return the target with a new worker for each one that is replaced, and with those that are starting."""
         shared, peers = self._shared, wanted.peers
         workers, known = shared.kept_workers(), shared.records.keys() | shared.stored.target.peers
-        new = by_position(without(wanted, known).slots)[: sum(one[0] in replaced for one in workers)]
+        new = by_position(without(wanted, known).slots)[: sum(worker[0] in replaced for worker in workers)]
         staying = sorted(filter(peers.issuperset, {*workers, *shared.stored.workers}))
         if new and wanted.shape[0] == 1 and peers == set().union(*staying, *new):
             return self._only_workers(wanted)

@@ -20,10 +20,7 @@ _POLYGON, _MATCHES = b"POLYGON", b"\xa7matches"
 """Every encoded normal form with such a test contains one of these."""
 
 ExactFilter = tuple[NormalForm, list[Area]]
-"""A filter in normal form, together with its parsed polygons.
-
-Holding the polygons keeps `area_of` from parsing them again.
-"""
+"""A filter in normal form, and its polygons, which are held so that `area_of` does not parse them again."""
 
 
 def approximated(encoded: bytes) -> tuple[bytes, ExactFilter | None]:

@@ -93,6 +93,8 @@ def _gaps(area: Box, quadrant: Box, regions: list[Box], levels: int) -> Iterator
         yield from (one for one in rest if one.size > _SLIVER * quadrant.size)
 
 
-def _meets(low: float, high: float, start: float, end: float, last: float) -> bool:
+def _meets(low: float, high: float, start: float, end: float, area_end: float) -> bool:
     """Return whether a range reaches into start..end. A point on a border belongs to one side only."""
-    return start <= low < end or low == end == last if low == high else low < end and start < high
+    if low == high:
+        return start <= low < end or low == end == area_end
+    return low < end and start < high

@@ -117,10 +117,7 @@ class MqttLogin:
         self._welcomed: Welcome | None = None
         """The broker's reply, until CONNACK is sent."""
         self._listed = 0
-        """How many subscriptions of a resumed session are still to be received from the connection point.
-
-        They arrive in Held frames.
-        """
+        """How many subscriptions of a resumed session have yet to arrive in Held frames."""
         self._identifiers = _NO_IDENTIFIERS
         """A persistent session's stored packet identifiers, until CONNACK is sent."""
         self._resumed: list[tuple[int, str]] = NO_LIST

@@ -400,7 +400,7 @@ class Login:
             return None
         if home == self._membership.slot and self._is_frozen(client_id):
             home, address = -1, ""
-        if self.is_shared and not self._is_member(home):
+        if self.is_shared and not self._membership.has_slot(home):
             address = ""
         is_away = self.is_shared and home != self._membership.slot and not address
         if is_away and self._clock.now_ms - connection.since_ms <= self._hold_ms and not self.is_closed:
@@ -432,9 +432,6 @@ class Login:
     def _is_frozen(self, client_id: str) -> bool:
         durable = self._resident_sessions.find(client_id)
         return durable is not None and durable.frozen_to is not None
-
-    def _is_member(self, slot: int) -> bool:
-        return self._membership.view is not None and slot in self._membership.view.connection_points
 
     def _not_begun(self, client_id: str) -> None:
         """Notify the coordinator that a durable session assigned to this connection point was never created.

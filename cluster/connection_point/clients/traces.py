@@ -56,10 +56,9 @@ class Traces:
     def attach(self, connection: Connection, user: str = "") -> None:
         """Find the traces of a connection whose client id has changed. `user` is the name claimed before the login."""
         if self._running:
-            names = (
-                connection.client_id,
-                *([f"{prefix_of(user)}/{connection.client_id.removeprefix('/')}"] if user else []),
-            )
+            names = [connection.client_id]
+            if user:
+                names.append(f"{prefix_of(user)}/{connection.client_id.removeprefix('/')}")
             connection.traces = tuple(one for one in self._running.values() if any(map(one.follows, names)))
 
     def tick(self) -> None:
@@ -100,12 +99,12 @@ def _entries(frame: frames.Frame) -> Iterator[tuple[str, str, bytes | None]]:
     match frame:
         case frames.Publish():
             retained = ", retained" if frame.valid_for_ms else ""
-            for sequence, one in enumerate(_publications(frame), frame.first_sequence):
-                yield "publish", f"sequence {sequence}{retained}", one
+            for sequence, publication in enumerate(_publications(frame), frame.first_sequence):
+                yield "publish", f"sequence {sequence}{retained}", publication
         case frames.Notify() | frames.NotifyValid():
             retained = ", retained" if isinstance(frame, frames.NotifyValid) else ""
-            for run, one in zip(columns.unpack(columns.UINT32, frame.run), _publications(frame), strict=False):
-                yield "notify", f"from {frame.runs[run][0] or 'a rule'}{retained}", one
+            for run, publication in zip(columns.unpack(columns.UINT32, frame.run), _publications(frame), strict=False):
+                yield "notify", f"from {frame.runs[run][0] or 'a rule'}{retained}", publication
         case frames.NotifyPast():
             yield from _entries(frame.rows)
         case frames.Acknowledged():

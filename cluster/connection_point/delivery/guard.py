@@ -45,10 +45,7 @@ class Guard:
 
     permission: Permission
     until_us: int = ALWAYS
-    """When the permission check ends, in microseconds since 1970.
-
-    Publications accepted after this time are not checked.
-    """
+    """Publications accepted after this time, in microseconds since 1970, are not checked."""
     unanswered: int = 0
     """The number of subscription updates that the matchers have yet to confirm after a permission change."""
     stays: bool = False

@@ -80,7 +80,7 @@ class LimitWatch:
         """Return the fullest quotas, from 1 % on. Each device may be a user, so the unreported users take turns."""
         parts, accounts = self._parts, self._parts.receive_permissions.filter_quotas.accounts
         waiting = self._users = self._users or list(accounts)
-        quotas = [(*one, "") for one in parts.retained.store.result_quotas()]
+        quotas = [(*one, "") for one in parts.retained.store.result_quotas()]  # (name, used, limit, user)
         for user in dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]):
             if (account := accounts.get(user)) is not None:
                 held = {
@@ -89,9 +89,8 @@ class LimitWatch:
                     "valid_publications": parts.retained.store.count_of(user),
                     "filter_bytes": account.size,
                 }
-                quotas += [
-                    (f"limits.{key}:user {user!r}", held[key], getattr(account.limits, key), user) for key in held
-                ]
+                for key, used in held.items():
+                    quotas.append((f"limits.{key}:user {user!r}", used, getattr(account.limits, key), user))
         del waiting[-USERS_PER_CHECK:]
         # Devices that each use the one connection of their role must not crowd out a fleet with a common login.
         ranked = [
@@ -150,11 +149,8 @@ class LimitWatch:
         rule_runner = self._parts.rule_runner
         rules = rule_runner.active
         if rules is None:  # restored rules may already be near a limit
-            rules = {
-                one: None
-                for session in self._parts.table.sessions.values()
-                for one in session.rule_subscriptions.values()
-            }
+            sessions = self._parts.table.sessions.values()
+            rules = {rule: None for session in sessions for rule in session.rule_subscriptions.values()}
         rule_runner.active = {}
         for subscription in rules:
             if subscription.running_rule is not None:

@@ -95,7 +95,7 @@ class RuleMoves:
         if session.rule_subscriptions and rules.successor is not None and not rules.are_stopped:
             rules.are_stopped = True
             slot = slot_of(ClientKey(rules.successor))
-            if self._is_member(slot):
+            if self._membership.has_slot(slot):
                 state = moved_rules(session)
                 self._in_flight[session.key] = session, slot
                 message = TransferRules(session.key, rules.successor, session.client_id, session.instance, state)
@@ -109,11 +109,8 @@ class RuleMoves:
 
     def tick(self) -> None:
         """Stop waiting for rule state transfers to connection points that have left the cluster."""
-        for slot in {slot for _, slot in self._in_flight.values() if not self._is_member(slot)}:
+        for slot in {slot for _, slot in self._in_flight.values() if not self._membership.has_slot(slot)}:
             self._abandon(slot)
-
-    def _is_member(self, slot: int) -> bool:
-        return self._membership.view is not None and slot in self._membership.view.connection_points
 
     def _abandon(self, slot: int) -> None:
         for key in [key for key, (_, receiver) in self._in_flight.items() if receiver == slot]:

@@ -83,14 +83,14 @@ class Shedding:
 
     def _measure(self, request: MeasureLoad) -> Iterator[None]:
         sessions = list(self._sessions.values())
-        samples, self._keys, self._chosen = np.zeros((len(sessions), 3)), [], {}
+        samples, self._keys, self._chosen = np.zeros((len(sessions), 3)), [], {}  # load, variance, is fixed
         for first in range(0, len(sessions), PER_TICK):
             if first:
                 yield
-            some = sessions[first : first + PER_TICK]
-            samples[first : first + PER_TICK, :2] = [_sample(one, self._clock.now_ms) for one in some]
-            samples[first : first + PER_TICK, 2] = [self._moves.is_fixed(one) for one in some]
-            self._keys += [one.key for one in some]
+            batch = sessions[first : first + PER_TICK]
+            samples[first : first + PER_TICK, :2] = [_sample(session, self._clock.now_ms) for session in batch]
+            samples[first : first + PER_TICK, 2] = [self._moves.is_fixed(session) for session in batch]
+            self._keys += [session.key for session in batch]
         loads = self._loads = samples[:, 0]
         hottest, noise = float(loads.max(initial=0)), math.sqrt(samples[:, 1].sum())
         fixed = float((loads * samples[:, 2]).sum())
@@ -120,7 +120,7 @@ class Shedding:
                 yield
         loads, missing = self._loads.tolist(), share.load
         chosen: dict[int, int] = {}
-        single: dict[int, int] = {}
+        single: dict[int, int] = {}  # the fallback: one session with more load than the share
         for (disruption, _), indexes in sorted(movable.items()):
             taken = _cross_section(indexes, loads, missing)
             if (load := sum(loads[index] for index in taken)) > 2 * SLACK * share.load:  # else not worth the moves
@@ -139,9 +139,7 @@ class Shedding:
     def _disruption(self, key: int, taker: int) -> int | None:
         session = self._session(key)
         # The division planner spreads the parts of divided conditions, and would undo such a move.
-        if session is None or (
-            session.rule_subscriptions and any(one.is_part for one in session.rule_subscriptions.values())
-        ):
+        if session is None or any(rule.is_part for rule in session.rule_subscriptions.values()):
             return None
         return self._moves.disruption(session, taker)
 
@@ -192,7 +190,6 @@ def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     seconds = (now_ms - then_ms or 1) / 1000
     per_s = (messages - messages_then) / seconds
     alone = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
-    load = (
-        MESSAGE_US * alone + BATCHED_US * (per_s - alone) + READING_US * (traffic.rule_inputs - inputs_then) / seconds
-    )
+    rule_load = READING_US * (traffic.rule_inputs - inputs_then) / seconds
+    load = MESSAGE_US * alone + BATCHED_US * (per_s - alone) + rule_load
     return load + (OFFLINE_US if session.connection is None else CONNECTED_US), MESSAGE_US * load / seconds

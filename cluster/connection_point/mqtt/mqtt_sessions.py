@@ -32,10 +32,7 @@ from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishA
 from cluster.wire.mqtt_state import MqttState, ReceivedMessage
 
 TICK_MS = 50
-"""A safety margin of one clock tick, added to every will delay.
-
-The clock may be one tick behind, and a will must never be published early.
-"""
+"""Added to every will delay, because the clock may be one tick behind and a will must never be published early."""
 RETURNING_MAX_MS = 600_000
 """For how long after a start returning devices can prolong the hold of the other devices' wills."""
 

@@ -90,15 +90,16 @@ class Feeding:
         else:
             self._counters["notifications"] += len(chunk)
             session.outbox.flight.add(len(chunk), chunk.size)
-            self._out.write(session, chunk.frame() if self._is_mqtt(session) else _frame(replay, chunk, b""))
+            self._out.write(session, chunk.frame() if self._table.is_mqtt(session) else _frame(replay, chunk, b""))
 
     def send_cursor(self, session: Session, replay: Replay) -> None:
         """Send the cursor to a client that resumes the subscription itself after a lost connection."""
-        if session.durable is None and not self._is_mqtt(session) and replay.number not in session.rule_subscriptions:
+        if (
+            session.durable is None
+            and not self._table.is_mqtt(session)
+            and replay.number not in session.rule_subscriptions
+        ):
             self._out.write(session, _frame(replay, NOTHING, msgspec.msgpack.encode(replay.cursor)))
-
-    def _is_mqtt(self, session: Session) -> bool:
-        return session.connection is not None and self._table.connections[session.connection].is_mqtt
 
 
 def _frame(replay: Replay, chunk: Chunk, cursor: bytes) -> NotifyPast:

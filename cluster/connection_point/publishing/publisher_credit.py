@@ -79,10 +79,7 @@ class PublisherCredit:
         """Sessions, by key, that were granted a window of zero."""
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
         self.best = STANDINGS * self._flow.publish_window
-        """The highest reputation score that a publisher can have.
-
-        The score caps the publisher's window and falls with each rejection.
-        """
+        """The highest reputation score that a publisher can have."""
 
     # The window -----------------------------------------------------------------------------------------------------
 

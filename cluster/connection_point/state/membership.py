@@ -35,3 +35,7 @@ class Membership:
             return False
         own, other = (self.view.member(Peer(CONNECTION_POINT, one)) for one in (self.slot, slot))
         return own is not None and other is not None and own.host == other.host
+
+    def has_slot(self, slot: int) -> bool:
+        """Return whether the current view has a connection point in `slot`."""
+        return self.view is not None and slot in self.view.connection_points

@@ -34,3 +34,7 @@ class ClientTable:
 
     def __post_init__(self) -> None:
         self.shared_rules = SharedRules(self.sessions)
+
+    def is_mqtt(self, session: Session) -> bool:
+        """Return whether a session's client is connected over MQTT."""
+        return session.connection is not None and self.connections[session.connection].is_mqtt

@@ -181,7 +181,7 @@ class SubscriptionIntake:
         For MQTT, odd-numbered subscriptions only fetch retained messages, and are counted against a separate limit.
         """
         held = session.subscriptions.held
-        return number not in held and len(held) >= self._limit(session) and self._is_mqtt(session)
+        return number not in held and len(held) >= self._limit(session) and self._table.is_mqtt(session)
 
     def _check_count(self, session: Session, number: int) -> None:
         held, limit = session.subscriptions.held, self._limit(session)
@@ -204,7 +204,9 @@ class SubscriptionIntake:
         policy = policy_of(queue_policy, limits)
         if not frame.wakes and stored_policy == queue_policy:
             stored_policy += PASSIVE
-        if not frame.wakes and self._is_mqtt(session):  # it only stores the request for a wanted flag in the session
+        if not frame.wakes and self._table.is_mqtt(
+            session
+        ):  # it only stores the request for a wanted flag in the session
             parsed = ParsedSubscription(0, None, frame.filter, None, encode_normal(NOTHING))
         if parsed.error is not None:
             raise parsed.error
@@ -254,9 +256,6 @@ class SubscriptionIntake:
         if with_names is not None:
             # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained messages.
             self._contexts.open(session, frame.number, with_names, wants_retained=asks_for_retained, again=frame.again)
-
-    def _is_mqtt(self, session: Session) -> bool:
-        return session.connection is not None and self._table.connections[session.connection].is_mqtt
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
         """Close a subscription, and remove it from the matchers. If it is not open, reply immediately."""
