@@ -67,13 +67,13 @@ def plan(
     from autoscaler.workers import worker_signals
 
     summary = None if interest is None else load_interest(interest)
-    given = summary.load if summary is not None else None
-    if rate is None and given is None:
+    base = summary.load if summary is not None else None
+    if rate is None and base is None:
         raise click.UsageError("no load is given; use --interest or --rate")
     load = Load(
-        rate if rate is not None else given.publications_per_s if given else 0.0,
-        subscriptions if subscriptions is not None else given.subscriptions if given else 0.0,
-        notifications if notifications is not None else given.notifications_per_publication if given else 0.0,
+        rate if rate is not None else base.publications_per_s if base else 0.0,
+        subscriptions if subscriptions is not None else base.subscriptions if base else 0.0,
+        notifications if notifications is not None else base.notifications_per_publication if base else 0.0,
         changes,
     )
     if not load.publications_per_s:
@@ -105,11 +105,11 @@ def planned(
 
     targets, limits, floors = {}, {}, {}
     for layer in (*LAYERS, WORKER):
-        own = None if policy is None else policy.layers.of(layer)
-        triggers = () if own is None else own.triggers
+        layer_policy = None if policy is None else policy.layers.of(layer)
+        triggers = () if layer_policy is None else layer_policy.triggers
         targets[layer] = next((one.target for one in triggers if isinstance(one, Utilization)), TARGET)
-        limits[layer] = COUNT_MAX if own is None else own.max_replicas
-        floors[layer] = 1 if own is None else own.min_replicas
+        limits[layer] = COUNT_MAX if layer_policy is None else layer_policy.max_replicas
+        floors[layer] = 1 if layer_policy is None else layer_policy.min_replicas
     grids = model.grids(_bounds(load, policy), load)
     needs = model.plan(load, targets, limits, grids)
     grid = needs[MATCHER].grid or grids[-1]
@@ -117,6 +117,7 @@ def planned(
     capacity, weakest = model.whole(sizes, load)
     best = model.best_matchers(sizes, load)
     # A fit to whole workers does not know what more subscriptions cost, and the layers' fits miss what sharing costs.
+    # Use whichever predicts the higher utilisation.
     of_workers = max(model, of_workers, key=lambda one: one.worker_utilisation(1, load))
     limits[WORKER] = min(limits[WORKER], MAX_COPIES)
     workers = of_workers.worker_need(load, targets[WORKER], floors[WORKER], limits[WORKER])
@@ -150,40 +151,39 @@ def _bounds(load: Load, policy: ScalingPolicy | None) -> Bounds:
     from autoscaler.grid import Bounds
     from autoscaler.policy import MemoryUse
 
-    own = None if policy is None else policy.layers.matcher
-    if own is None:
+    matchers = None if policy is None else policy.layers.matcher
+    if matchers is None:
         return Bounds().with_partitions(math.ceil(load.subscriptions / SUBSCRIPTIONS_EACH))
-    each = [
-        one.target_per_replica for one in own.triggers if isinstance(one, MemoryUse) and one.metric == "subscriptions"
-    ]
-    return own.bounds.with_partitions(math.ceil(load.subscriptions / min(each, default=math.inf)))
+    triggers = [one for one in matchers.triggers if isinstance(one, MemoryUse) and one.metric == "subscriptions"]
+    per_partition = min((one.target_per_replica for one in triggers), default=math.inf)
+    return matchers.bounds.with_partitions(math.ceil(load.subscriptions / per_partition))
 
 
 def lines(document: dict[str, Any]) -> list[str]:
     load = document["load"]
-    found = [
+    output = [
         f"{load['publications_per_s']:,.0f} publications/s, {load['subscriptions']:,.0f} subscriptions, "
         f"{load['notifications_per_publication']:,.2f} notifications each"
     ]
     for layer, one in document["layers"].items():
         count = "none will do" if one["slices"] is None else f"{one['slices']:,}"
-        found.append(f"  {layer.replace('_', ' ') + 's':18} {count:>4}   {one['reason']}")
+        output.append(f"  {layer.replace('_', ' ') + 's':18} {count:>4}   {one['reason']}")
     weakest = document["weakest"].replace("_", " ")
-    found.append(
+    output.append(
         f"Together they carry up to {document['capacity_per_s']:,.0f} publications/s; the {weakest}s saturate first."
     )
     grid = document["matcher_grid"]
     scale = f"matchers={grid['partitions']} matcher_copies={grid['copies']}"
-    found.append(f"Matchers ({scale}): {document['matchers']['reason']}.")
+    output.append(f"Matchers ({scale}): {document['matchers']['reason']}.")
     if "cost_per_hour" in document:
-        found.append(f"That costs {document['cost_per_hour']:,.2f} {document['currency']} an hour.")
-    found.append(f"Workers instead of separate slices: {document['workers']['reason']}.")
+        output.append(f"That costs {document['cost_per_hour']:,.2f} {document['currency']} an hour.")
+    output.append(f"Workers instead of separate slices: {document['workers']['reason']}.")
     learned: dict[str, list[str]] = {}
     for layer, one in document["layers"].items():
         learned.setdefault(one["confidence"], []).append(layer.replace("_", " ") + "s")
     for text, layers in learned.items():
-        found.append(f"Learned{'' if len(learned) == 1 else ' of ' + ', '.join(layers)}: {text}.")
+        output.append(f"Learned{'' if len(learned) == 1 else ' of ' + ', '.join(layers)}: {text}.")
     if "with_mqtt" in document:
         reason = document["with_mqtt"]["layers"]["connection_point"]["reason"]
-        found.append(f"This is for SDK clients. Connection points for MQTT devices (--mqtt-share 1): {reason}.")
-    return found
+        output.append(f"This is for SDK clients. Connection points for MQTT devices (--mqtt-share 1): {reason}.")
+    return output

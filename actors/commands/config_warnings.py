@@ -53,16 +53,16 @@ async def start_warnings(site: LocalUplink) -> list[str]:
 
 def _of_filters(site: LocalUplink, defined: Collection[str]) -> Iterator[tuple[str, str]]:
     config, privacy = site.config, site.rules.settings
-    own = {f"sinks.{name}.filter": sink.subscription for name, sink in config.sinks.items()}
+    filters = {f"sinks.{name}.filter": sink.subscription for name, sink in config.sinks.items()}
     for name in config.conditions:
         definition = config.definition(name)
-        own[f"conditions.{name}"] = f"{definition.filter} then {definition.rule}"
+        filters[f"conditions.{name}"] = f"{definition.filter} then {definition.rule}"
     for key in () if privacy is None else ("readings", "never", "raw"):
         if getattr(privacy, key) not in (ALL, NONE, None):
-            own[f"privacy.{key}"] = getattr(privacy, key)
+            filters[f"privacy.{key}"] = getattr(privacy, key)
     for name, table in () if config.pipeline is None else config.pipeline.tables.items():
-        own |= {".".join(("pipeline.tables", name, *path)): text for path, text in table.filters.items()}
-    for key, text in own.items():
+        filters |= {".".join(("pipeline.tables", name, *path)): text for path, text in table.filters.items()}
+    for key, text in filters.items():
         yield from ((key, hint) for hint in subscription_hints(text, {*config.conditions, *defined}))
     for text in site.settings.down.filters:  # they select among upstream's conditions, which are not known here
         yield from (("down", hint) for hint in subscription_hints(text))
@@ -93,8 +93,8 @@ def _of_open_files(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def _of_memory(config: Config) -> Iterator[tuple[str, str]]:
-    each = config.durable.total_bytes + config.folding.bytes + config.valid.bytes
-    total = config.layers.connection_points * (each + config.durable.session_limit[0] * SESSION_BYTES)
+    budgets = config.durable.total_bytes + config.folding.bytes + config.valid.bytes
+    total = config.layers.connection_points * (budgets + config.durable.session_limit[0] * SESSION_BYTES)
     if config.ray.address is None and total > (usable := usable_memory()[0]):
         yield "memory", f"the budgets allow {size_text(total)}, but {MEMORY} is {size_text(usable)}; {MEMORY_ADVICE}"
 

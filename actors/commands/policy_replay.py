@@ -123,25 +123,25 @@ def report(runs: list[Any], plant: Any, recording: str, yardstick: Any) -> dict[
 
 
 def lines(document: dict[str, Any]) -> list[str]:
-    recording, model = document["recording"], document["model"]
+    recording, model, runs = document["recording"], document["model"], document["runs"]
     minutes = (recording["last_s"] - recording["first_s"]) / 60
     head = f"{recording['path']}: {plural(recording['intervals'], 'interval')}, {minutes:,.0f} minutes"
-    names = [run["name"] for run in document["runs"]]
-    objectives = list(document["runs"][0]["slo_minutes_missed"])
+    names = [run["name"] for run in runs]
+    objectives = list(runs[0]["slo_minutes_missed"])
     rows: list[tuple[str, list[str]]] = [
-        ("transitions", [f"{run['transitions']:,}" for run in document["runs"]]),
-        ("replicas started or stopped", [f"{run['steps']:,}" for run in document["runs"]]),
-        ("oscillations", [f"{run['oscillations']:,}" for run in document["runs"]]),
+        ("transitions", [f"{run['transitions']:,}" for run in runs]),
+        ("replicas started or stopped", [f"{run['steps']:,}" for run in runs]),
+        ("oscillations", [f"{run['oscillations']:,}" for run in runs]),
     ]
     for name in objectives:
-        missed = [f"{run['slo_minutes_missed'][name]:,.1f}" for run in document["runs"]]
+        missed = [f"{run['slo_minutes_missed'][name]:,.1f}" for run in runs]
         rows.append((f"minutes missed: {name}", missed))
-    rows.append(("replica hours", [f"{sum(run['replica_hours'].values()):,.2f}" for run in document["runs"]]))
-    for layer in document["runs"][0]["replica_hours"]:
-        hours = [f"{run['replica_hours'][layer]:,.2f}" for run in document["runs"]]
+    rows.append(("replica hours", [f"{sum(run['replica_hours'].values()):,.2f}" for run in runs]))
+    for layer in runs[0]["replica_hours"]:
+        hours = [f"{run['replica_hours'][layer]:,.2f}" for run in runs]
         rows.append((f"  {layer.replace('_', ' ')}s", hours))
-    rows.append((f"cost, {document['currency']}", [f"{run['cost']:,.2f}" for run in document["runs"]]))
-    rows.append(("of the time predicted", [_share(run) for run in document["runs"]]))
+    rows.append((f"cost, {document['currency']}", [f"{run['cost']:,.2f}" for run in runs]))
+    rows.append(("of the time predicted", [_predicted_share(run) for run in runs]))
     return [
         head,
         f"scored with the objectives and prices of {document['judged_by']}",
@@ -152,33 +152,33 @@ def lines(document: dict[str, Any]) -> list[str]:
     ]
 
 
-def _share(run: dict[str, Any]) -> str:
+def _predicted_share(run: dict[str, Any]) -> str:
     total = run["measured_s"] + run["predicted_s"]
     return f"{run['predicted_s'] / total:.0%}" if total else "-"
 
 
 def _caveats(document: dict[str, Any], model: dict[str, Any]) -> list[str]:
     recording = document["recording"]
-    how = (
+    basis = (
         f"the median of {plural(recording['operations'], 'operation')} in it"
         if recording["operations"]
         else "assumed, as none was recorded"
     )
-    found = [
+    caveats = [
         "Predicted values come from a capacity model fitted to the recording, not from a cluster.",
-        f"Model accuracy: {model['words']}. An operation takes {recording['operation_s']:.1f} s, {how}.",
+        f"Model accuracy: {model['words']}. An operation takes {recording['operation_s']:.1f} s, {basis}.",
     ]
     if recording["saturated_s"]:
-        found.append(
+        caveats.append(
             f"For {recording['saturated_s']:,.0f} s a slice was saturated: publishers may have wanted more than was "
             "recorded then, and larger sizes would look better than they are."
         )
     waited = [f"{run['name']} {run['waited_s']:,.0f} s" for run in document["runs"] if run["waited_s"]]
     if waited:
-        found.append(
+        caveats.append(
             f"Publications would have waited for more than a second under {', '.join(waited)}: a cluster would have "
             "throttled its publishers, whereas the model lets the latency grow."
         )
     if not recording["delays_s"]:
-        found.append("No latencies were recorded, so the objectives cannot be evaluated.")
-    return found
+        caveats.append("No latencies were recorded, so the objectives cannot be evaluated.")
+    return caveats

@@ -58,9 +58,8 @@ def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None =
                 counts = [point.sizes[layer] + 0.06 * (place - 1.5) for point in trace.points]
                 sizes.step(at, counts, where="post", color=COLOURS[layer], linewidth=1.3, label=layer.replace("_", " "))
             # Raise latencies to LEAST_MS, because a logarithmic axis has no zero. Keep NaN, which is drawn as a gap.
-            p99 = [
-                max(LEAST_MS, value) if (value := _or_gap(point.p99_ms)) == value else value for point in trace.points
-            ]
+            latencies = (_or_gap(point.p99_ms) for point in trace.points)
+            p99 = [LEAST_MS if value < LEAST_MS else value for value in latencies]
             delay.plot(at, p99, color="#1f4e9c", linewidth=1, label="p99")
             if target_ms is not None:
                 delay.axhline(target_ms, color="#b02a2a", linewidth=0.8, linestyle=":", label="target")

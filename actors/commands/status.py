@@ -155,13 +155,13 @@ def uplink_line(config: Config) -> list[str]:
     from actors.edge.control import NoUplink, uplink_report
 
     try:
-        found = uplink_report(config.directory)
+        report = uplink_report(config.directory)
     except NoUplink:
         return []
     except KittiwakeError as error:
         return [str(error)]
-    state = "is connected" if found.up.connected else "is cut"
-    return [f"the uplink to {found.destination} {state}; see `kittiwake edge status`"]
+    state = "is connected" if report.up.connected else "is cut"
+    return [f"the uplink to {report.destination} {state}; see `kittiwake edge status`"]
 
 
 def machine_lines(document: ClusterStatus) -> list[str]:
@@ -206,24 +206,19 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
         hosts = [address.rpartition(":")[0] for address in addresses]
         addresses = [addresses[hosts.index(host)] for host in dict.fromkeys(hosts)]
     lines = [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
-    for one in config.mqtt_listeners.values():
-        host = f"[{one.host}]" if ":" in one.host else one.host
-        lines.append(
-            f"MQTT clients connect to {'mqtts' if one.tls else 'mqtt'}://{host}:{one.port} (listener {one.label})"
-        )
+    for listener in config.mqtt_listeners.values():
+        host = f"[{listener.host}]" if ":" in listener.host else listener.host
+        scheme = "mqtts" if listener.tls else "mqtt"
+        lines.append(f"MQTT clients connect to {scheme}://{host}:{listener.port} (listener {listener.label})")
     return lines
 
 
 def output_line(document: ClusterStatus, config: Config) -> list[str]:
     """Return the line that names the exit points whose matched output is full."""
     effect = "new rows are dropped" if config.store.url is None else "publishers wait at output.backlog_bytes"
-    full = _members_with(document, "output_disk_full")
-    return [f"THE MATCHED OUTPUT IS FULL, {effect}: {', '.join(full)}"] if full else []
-
-
-def _members_with(document: ClusterStatus, gauge: str) -> list[str]:
     members = document.get("members", [])
-    return [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get(gauge)]
+    full = [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("output_disk_full")]
+    return [f"THE MATCHED OUTPUT IS FULL, {effect}: {', '.join(full)}"] if full else []
 
 
 def rules_line(document: ClusterStatus) -> list[str]:
@@ -282,14 +277,6 @@ def describe(document: ClusterStatus) -> str:
     rows: list[tuple[str, ...]] = [("LAYER", "SLOT", "STATE", "PID", "CLIENTS CONNECT TO", "COUNTERS")]
     for member in document.get("members", []):
         counters = " ".join(f"{name}={count:,}" for name, count in member.get("counters", {}).items() if count)
-        rows.append(
-            (
-                str(member.get("layer")),
-                str(member.get("slot")),
-                str(member.get("state")),
-                str(member.get("pid", "-")),
-                str(member.get("client_address") or "-"),
-                counters or "-",
-            )
-        )
+        cells = member.get("layer"), member.get("slot"), member.get("state"), member.get("pid", "-")
+        rows.append((*map(str, cells), str(member.get("client_address") or "-"), counters or "-"))
     return "\n".join([*lines, table(rows)])

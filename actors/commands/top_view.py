@@ -7,7 +7,7 @@ the recent changes and decisions are dropped first, then the least busy slices.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
 
@@ -56,16 +56,16 @@ class TopView:
 @dataclass(frozen=True)
 class _Row:
     layer: str
-    who: str
+    name: str
     state: str
     pid: str
-    of: Document
+    metrics: Document
     is_layer: bool = False
     partition: int | None = None
 
     @property
     def use(self) -> float:
-        return self.of.get("useful_share") or 0.0
+        return self.metrics.get("useful_share") or 0.0
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,7 @@ def screen(view: TopView, width: int, height: int, *, color: bool = False) -> li
     rows = _rows(view)
     rest = max(height - len(top) - 1, 0)
     footer = _footer(view)
-    wanted = sum(len(group) + (len(group) > 1) for group in rows)
+    wanted = sum(len(group) + (len(group) > 1) for group in rows)  # several slices also get a summary row
     space = max(rest - wanted, min(FOOTER_LEAST, len(footer)) if height >= TALL else 0)
     footer = footer[: min(space, rest)]
     shown = _fitting(rows, rest - len(footer))
@@ -122,8 +122,8 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
     lines = [title]
     if measures is not None:
         parts = [
-            f"in {rate(_of_layer(measures, CONNECTION_POINT, 'publications_per_s'))}/s",
-            f"out {rate(_of_layer(measures, CONNECTION_POINT, 'notifications_per_s'))}/s",
+            f"in {rate(measures['layers'][CONNECTION_POINT]['publications_per_s'])}/s",
+            f"out {rate(measures['layers'][CONNECTION_POINT]['notifications_per_s'])}/s",
             f"delay {_quantiles(measures['notification_delay_ms'])}",
             f"subscribe {_quantiles(measures['subscribe_ack_ms'])}",
             f"match {_quantiles(measures['match_ms'])}",
@@ -150,10 +150,8 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         lines.append([(view.trouble, "red")])
     recovery = status.get("recovery")
     if recovery is not None:
-        who = ", ".join(recovery["replaced"])
-        lines.append(
-            [(f"recovering {who}: {recovery['phase']}, since {duration_text(recovery['for_ms'] / 1000)}", "red")]
-        )
+        replaced, elapsed = ", ".join(recovery["replaced"]), duration_text(recovery["for_ms"] / 1000)
+        lines.append([(f"recovering {replaced}: {recovery['phase']}, since {elapsed}", "red")])
         lines += [[(f"  {name}: {why}", "red")] for name, why in recovery["troubles"].items()]
     operation = status.get("operation")
     if operation is not None and operation["state"] == "running":
@@ -169,14 +167,9 @@ def _shared_process(slices: list[MemberStatus], total: int) -> Segment:
     return f"one process, {use:.0%} in use: {who}", _use_style(use)
 
 
-def _of_layer(measures: Document, layer: str, name: str) -> float | None:
-    value: float | None = measures["layers"][layer][name]
-    return value
-
-
 def _quantiles(spread: Document) -> str:
-    middle, most = spread["p50"], spread["p99"]
-    return "-" if middle is None or most is None else f"p50 {_ms(middle)} p99 {_ms(most)}"
+    p50, p99 = spread["p50"], spread["p99"]
+    return "-" if p50 is None or p99 is None else f"p50 {_ms(p50)} p99 {_ms(p99)}"
 
 
 def _ms(milliseconds: float) -> str:
@@ -218,16 +211,12 @@ def _rows(view: TopView) -> list[list[_Row]]:
     return list(groups.values())
 
 
-def _whole(rows: list[_Row], shown: int) -> _Row:
-    """Combine the rows of a layer's processes into one summary row.
-
-    Utilisation is the maximum, and the other values are sums. Copies of a matcher partition hold the same
-    subscriptions, and all partitions receive the same publications, so these are counted once.
-    """
+def _layer_summary(rows: list[_Row], shown: int) -> _Row:
+    """Combine the rows of a layer's processes into one. Utilisation is the maximum, and the other values are sums."""
     first = rows[0]
     measures: Document = {}
-    for name in {name for row in rows for name in row.of}:
-        values = [value for value in (row.of.get(name) for row in rows) if value is not None]
+    for name in {name for row in rows for name in row.metrics}:
+        values = [value for value in (row.metrics.get(name) for row in rows) if value is not None]
         if not values:
             measures[name] = None
         elif name == "useful_share":
@@ -240,9 +229,8 @@ def _whole(rows: list[_Row], shown: int) -> _Row:
             measures[name] = sum(values)
     count = len(rows)
     who = f"{first.layer.replace('_', ' ')}s {count}" + (f", {shown} shown" if shown < count else "")
-    worst = next((row.state for row in rows if row.state == "lost"), None)
     states = {row.state for row in rows}
-    state = worst or (states.pop() if len(states) == 1 else "changing")
+    state = "lost" if "lost" in states else (states.pop() if len(states) == 1 else "changing")
     return _Row(first.layer, who, state, "", measures, is_layer=True)
 
 
@@ -250,7 +238,7 @@ def _by_partition(rows: list[_Row], name: str) -> list[list[float]]:
     """Group a metric's values by matcher partition. If partitions are unknown, each matcher forms its own group."""
     groups: dict[int | None, list[float]] = {}
     for row in rows:
-        groups.setdefault(row.partition, []).append(row.of.get(name) or 0)
+        groups.setdefault(row.partition, []).append(row.metrics.get(name) or 0)
     apart = groups.pop(None, [])
     return list(groups.values()) or [[value] for value in apart]
 
@@ -269,7 +257,7 @@ def _fitting(groups: list[list[_Row]], space: int) -> list[_Row]:
     for group in groups:
         shown = [row for row in group if id(row) in chosen]
         if len(group) > 1:
-            rows.append(_whole(group, len(shown)))
+            rows.append(_layer_summary(group, len(shown)))
         rows += shown
     return rows[:space] if space > 0 else []
 
@@ -290,13 +278,13 @@ def _state(row: _Row) -> Segment:
 
 
 def _share(row: _Row) -> Segment:
-    share = row.of.get("useful_share")
+    share = row.metrics.get("useful_share")
     return "-" if share is None else f"{share:.0%}", _use_style(row.use)
 
 
 def _counted(name: str) -> Callable[[_Row], Segment]:
     def cell(row: _Row) -> Segment:
-        value = row.of.get(name)
+        value = row.metrics.get(name)
         return "" if value is None else number(value), ""
 
     return cell
@@ -304,20 +292,20 @@ def _counted(name: str) -> Callable[[_Row], Segment]:
 
 def _clients(row: _Row) -> Segment:
     text, style = _counted("sessions")(row)
-    forwarded = row.of.get("forwarded_clients")
+    forwarded = row.metrics.get("forwarded_clients")
     return f"{text} +{number(forwarded)} fwd" if forwarded else text, style
 
 
 def _memory(row: _Row) -> Segment:
-    value = row.of.get("resident_bytes")
+    value = row.metrics.get("resident_bytes")
     return "" if not value else size_text(value), ""
 
 
 COLUMNS = (
-    _Column("SLICE", 9, lambda row: (row.who if row.is_layer else f" {row.who}", "bold" if row.is_layer else ""), True),
+    _Column("SLICE", 9, lambda row: (row.name, "bold") if row.is_layer else (f" {row.name}", ""), True),
     _Column("STATE", 6, _state, True),
     _Column("IN USE", 8, _share),
-    _Column("", 3, lambda row: (_bar(row.of.get("useful_share")), _use_style(row.use)), True),
+    _Column("", 3, lambda row: (_bar(row.metrics.get("useful_share")), _use_style(row.use)), True),
     _Column("PUBL/S", 7, _counted("publications_per_s")),
     _Column("NOTIF/S", 4, _counted("notifications_per_s")),
     _Column("BACKLOG", 6, _counted("backlog_messages")),
@@ -330,18 +318,18 @@ COLUMNS = (
 
 def _table(rows: Sequence[_Row], width: int) -> list[list[Segment]]:
     cells = [[column.cell(row) for column in COLUMNS] for row in rows]
-    widths = [max([len(column.head), *(len(row[place][0]) for row in cells)]) for place, column in enumerate(COLUMNS)]
-    places = list(range(len(COLUMNS)))
-    while len(places) > 1 and sum(widths[place] + len(GAP) for place in places) - len(GAP) > width:
-        places.remove(min(places, key=lambda place: COLUMNS[place].keep))
+    widths = [max([len(column.head), *(len(row[index][0]) for row in cells)]) for index, column in enumerate(COLUMNS)]
+    visible = list(range(len(COLUMNS)))
+    while len(visible) > 1 and sum(widths[index] + len(GAP) for index in visible) - len(GAP) > width:
+        visible.remove(min(visible, key=lambda index: COLUMNS[index].keep))
 
     def line(texts: list[Segment]) -> list[Segment]:
-        made: list[Segment] = []
-        for place in places:
-            text, style = texts[place]
-            padded = text.ljust(widths[place]) if COLUMNS[place].left else text.rjust(widths[place])
-            made += [(padded, style), (GAP, "")]
-        return made[:-1]
+        segments: list[Segment] = []
+        for index in visible:
+            text, style = texts[index]
+            padded = text.ljust(widths[index]) if COLUMNS[index].left else text.rjust(widths[index])
+            segments += [(padded, style), (GAP, "")]
+        return segments[:-1]
 
     head = "".join(text for text, _ in line([(column.head, "") for column in COLUMNS]))
     return [[(head.ljust(width), "head")], *(line(row) for row in cells)]
@@ -350,20 +338,14 @@ def _table(rows: Sequence[_Row], width: int) -> list[list[Segment]]:
 # Footer ------------------------------------------------------------------------------------------------------------
 
 
-@dataclass
-class _Foot:
-    lines: list[list[Segment]] = field(default_factory=list)
-
-    def part(self, title: str, texts: list[Segment]) -> None:
-        if texts:
-            self.lines += [[], [(title, "bold")], *([text] for text in texts)]
+def _section(title: str, texts: list[Segment]) -> list[list[Segment]]:
+    return [[], [(title, "bold")], *([text] for text in texts)] if texts else []
 
 
 def _footer(view: TopView) -> list[list[Segment]]:
-    foot = _Foot()
-    foot.part("decisions", [_decision(entry) for entry in reversed(view.decisions)])
-    foot.part("changes", [_operation(operation) for operation in reversed(view.operations)])
-    return foot.lines
+    decisions = [_decision(entry) for entry in reversed(view.decisions)]
+    changes = [_operation(operation) for operation in reversed(view.operations)]
+    return _section("decisions", decisions) + _section("changes", changes)
 
 
 def _decision(entry: Document) -> Segment:
@@ -374,9 +356,8 @@ def _decision(entry: Document) -> Segment:
     steps = []
     for layer, target in decision.get("targets", {}).items():
         one = layers.get(layer, {})
-        steps.append(
-            f"{layer} {one.get('size', '?')} -> {target}{grid_change(one.get('grid'), one.get('target_grid'))}"
-        )
+        grid = grid_change(one.get("grid"), one.get("target_grid"))
+        steps.append(f"{layer} {one.get('size', '?')} -> {target}{grid}")
     if not steps:
         return f" {at} {'held: ' + decision['held'] if decision.get('held') else 'stays'}", "dim"
     outcome = ", ".join(filter(None, [*steps, entry.get("outcome", ""), entry.get("reason", "")]))

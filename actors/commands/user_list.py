@@ -70,16 +70,16 @@ async def _measured(config: Config) -> dict[str, Usage] | None:
     if admin is None:
         return None
     try:
-        found = await admin.usage()
-        if found["users"]:
+        usage = await admin.usage()
+        if usage["users"]:
             await asyncio.sleep(MEASURE_S)
-            found = await admin.usage()
+            usage = await admin.usage()
     except KittiwakeError as error:
         click.echo(f"the users' rates are not known: {error}", err=True)
         return None
-    if found["missing"]:
-        click.echo(f"without the clients of {', '.join(found['missing'])}, which cannot be asked", err=True)
-    return msgspec.convert(found["users"], dict[str, Usage])
+    if usage["missing"]:
+        click.echo(f"without the clients of {', '.join(usage['missing'])}, which cannot be asked", err=True)
+    return msgspec.convert(usage["users"], dict[str, Usage])
 
 
 def _cells(usage: Usage) -> tuple[str, ...]:
@@ -93,24 +93,24 @@ def _cells(usage: Usage) -> tuple[str, ...]:
     return (*(f"{number:,.0f}" for number in numbers), ", ".join(sorted(usage.held_by)))
 
 
-def _logins(one: User) -> list[dict[str, str]]:
+def _logins(user: User) -> list[dict[str, str]]:
     logins = []
-    for text in one.secrets:
+    for text in user.secrets:
         secret, until = parse_secret(text), text.partition(" until ")[2]
         method = "password" if secret.iterations is None else "mosquitto_password"
         method = "weak_password" if secret.is_weak else method if secret.salt else "secret"
         logins.append({"method": method} | ({"until": until} if until else {}))
-    if one.anonymous:
+    if user.anonymous:
         logins.append({"method": "anonymous"})
-    if one.certificate:
-        logins.append({"method": "certificate", "name": one.certificate})
+    if user.certificate:
+        logins.append({"method": "certificate", "name": user.certificate})
     return logins or [{"method": "token"}]
 
 
-def _logs_in_by(one: User) -> str:
-    ways = (
+def _logs_in_by(user: User) -> str:
+    methods = (
         METHODS[login["method"]].format_map(login) + (f" until {login['until']}" if "until" in login else "")
-        for login in _logins(one)
+        for login in _logins(user)
     )
-    where = f" on {', '.join(one.listeners)}" if one.listeners else ""
-    return ("disabled: " if one.disabled else "") + ", ".join(ways) + where
+    where = f" on {', '.join(user.listeners)}" if user.listeners else ""
+    return ("disabled: " if user.disabled else "") + ", ".join(methods) + where

@@ -84,12 +84,12 @@ def _answer(subscription: str, publication: GivenPublication, config_path: str |
     from actors.commands.choosing import chosen_config
 
     limits = chosen_config(config_path, surely=False).client_limits
-    place = re.fullmatch(r"(.+)/([0-9]{1,7})", subscription, re.DOTALL)
-    number = re.fullmatch(r"[0-9]{1,19}", subscription)
-    if context and (place or number):
+    named = re.fullmatch(r"(.+)/([0-9]{1,7})", subscription, re.DOTALL)
+    by_id = re.fullmatch(r"[0-9]{1,19}", subscription)
+    if context and (named or by_id):
         raise NoAnswer("--context is for the text of a filter; an open subscription has the context of its client")
-    text, rule = (subscription, None) if place or number else read_subscription(subscription)
-    filter = None if place or number else filter_in_context(text, context)
+    text, rule = (subscription, None) if named or by_id else read_subscription(subscription)
+    filter = None if named or by_id else filter_in_context(text, context)
     packer = AttributePacker(Limits(attributes=limits.attributes, string_bytes=limits.string_bytes))
     try:
         attributes = msgspec.msgpack.decode(packer.pack(publication.attributes))
@@ -98,15 +98,15 @@ def _answer(subscription: str, publication: GivenPublication, config_path: str |
         rejected: DeliveryStatus = {"code": "rejected", "detail": error.reason}
         return {"matches": False, "filter": subscription, "explanation": None, "delivery": rejected}
     if filter is not None:
-        found = filter.explain(attributes)
+        explanation = filter.explain(attributes)
         answer: WhyAnswer = {
-            "matches": found.value is True,
+            "matches": explanation.value is True,
             "filter": filter.text,
-            "explanation": found.to_json(),
+            "explanation": explanation.to_json(),
             "delivery": None,
         }
         return answer if rule is None else answer | {"rule": rule.text}
-    who: Document = {"client_id": place[1], "number": int(place[2])} if place else {"subscription": int(subscription)}
+    who: Document = {"client_id": named[1], "number": int(named[2])} if named else {"subscription": int(subscription)}
     return ask(
         config_path,
         lambda admin: admin.why(attributes, **who, publisher=publication.publisher, sequence=publication.sequence),
@@ -139,20 +139,20 @@ def describe(document: WhyAnswer) -> str:
 
 
 def _describe_subscriber(subscriber: SubscriberFacts, subscription: SubscriptionFacts) -> list[str]:
-    stand = [
+    state = [
         f"{subscriber['queued']:,} queued",
         f"{subscriber['sent'] - subscriber['consumed']:,} of {subscriber['sent']:,} sent not consumed",
     ]
     if not subscriber["credit"]:
-        stand.append("no credit left")
+        state.append("no credit left")
     if not subscriber["connected"]:
-        stand.append("not connected")
+        state.append("not connected")
     elif not subscriber["reads"]:
-        stand.append("does not read its socket")
+        state.append("does not read its socket")
     if subscriber["held_runs"]:
-        stand.append(f"holds up publishers in {subscriber['held_runs']:,} places")
+        state.append(f"holds up publishers in {subscriber['held_runs']:,} places")
     lines = [
-        f"client:   {subscriber['client_id']}, {', '.join(stand)}",
+        f"client:   {subscriber['client_id']}, {', '.join(state)}",
         f"subscription: {subscription['number']} (id {subscription['id']}), "
         f"policy {subscription['policy'] or 'unknown'}, "
         f"{'' if subscription.get('wakes', True) else 'wakes no sources, '}"

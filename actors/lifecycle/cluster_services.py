@@ -124,7 +124,6 @@ class ClusterServices:
         self._tasks.append(asyncio.get_running_loop().create_task(repeat()))
 
     async def _send_users(self) -> None:
-        """Send the stored users to the coordinator if they have changed."""
         digest = await self._in_thread(self._store.digest, USERS)
         if digest == self._users_digest:
             return

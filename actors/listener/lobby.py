@@ -88,9 +88,9 @@ class Lobby:
             self._drop(self._take_silent(next(iter(self._silent))), "it is silent, and no file descriptor is free")
         self._enqueue(Queued(accepted, passed, self._loop.time()))
 
-    def _enqueue(self, one: Queued) -> None:
+    def _enqueue(self, queued: Queued) -> None:
         self._batch = batch_size(len(self._queue), self._batch) if self._queue else PER_TURN
-        self._queue.append(one)
+        self._queue.append(queued)
         self._next_turn = self._next_turn or self._loop.call_soon(self._turn)
 
     def _turn(self) -> None:
@@ -102,17 +102,17 @@ class Lobby:
         left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else self._batch
         for _ in range(0 if is_blocked else min(len(self._queue), ACCEPTS_MAX)):
             takes_newest = self._handshakes is not None and now_s - self._queue[0].since_s >= STALE_S
-            accepted, passed, since_s = one = self._queue.pop() if takes_newest else self._queue.popleft()
+            accepted, passed, since_s = queued = self._queue.pop() if takes_newest else self._queue.popleft()
             poll = select.poll()
             poll.register(accepted, select.POLLIN | _ENDED)
-            events = sum(found for _, found in poll.poll(0))
-            if events & _ENDED and now_s - since_s >= STALE_S and not self._may_have_published(one):
-                self._drop(one, "the client has left while it waited behind other new connections")
+            events = sum(mask for _, mask in poll.poll(0))
+            if events & _ENDED and now_s - since_s >= STALE_S and not self._may_have_published(queued):
+                self._drop(queued, "the client has left while it waited behind other new connections")
             elif not events and fill >= CROWDED and now_s - since_s < SILENT_S:
-                self._silent[accepted] = one, self._loop.call_at(since_s + SILENT_S, self._wake, accepted)
+                self._silent[accepted] = queued, self._loop.call_at(since_s + SILENT_S, self._wake, accepted)
                 self._loop.add_reader(accepted.fileno(), self._wake, accepted)
             elif not events and fill >= 1:
-                self._drop(one, f"it was silent for {SILENT_S:g} s, and too many logins are incomplete")
+                self._drop(queued, f"it was silent for {SILENT_S:g} s, and too many logins are incomplete")
             else:
                 self._acceptor.start(partial(self._admit, accepted, passed))
                 if not (left := left - 1):
@@ -120,16 +120,17 @@ class Lobby:
         pause_s = PAUSE_S if is_blocked or fill >= CROWDED else 0
         self._next_turn = self._loop.call_later(pause_s, self._turn) if self._queue else None
 
-    def _may_have_published(self, one: Queued) -> bool:
+    def _may_have_published(self, queued: Queued) -> bool:
         """Return whether a client has sent more than its login. MQTT allows publishing and leaving before CONNACK."""
         try:
-            data = one.accepted.recv(1 << 14, socket.MSG_PEEK)
+            data = queued.accepted.recv(1 << 14, socket.MSG_PEEK)
         except OSError:
             return False
         if len(data) < 4 or self._handshakes is not None:
             return False
-        if not one.passed.port[0]:
+        if not queued.passed.port[0]:  # not MQTT: the SDK's frames begin with a four-byte length
             return len(data) > 4 + int.from_bytes(data[:4], "little")
+        # An MQTT packet has a type byte, and then its remaining length with seven bits in each byte.
         size = 2 + data[1] if data[1] < 128 else 3 + (data[1] & 127) + (data[2] << 7)
         return data[0] == _CONNECT and len(data) != size
 
@@ -137,10 +138,10 @@ class Lobby:
         self._enqueue(self._take_silent(accepted))
 
     def _take_silent(self, accepted: socket.socket) -> Queued:
-        one, timer = self._silent.pop(accepted)
+        queued, timer = self._silent.pop(accepted)
         timer.cancel()
         self._loop.remove_reader(accepted.fileno())
-        return one
+        return queued
 
     def close(self) -> None:
         self._queue.extend(map(self._take_silent, list(self._silent)))

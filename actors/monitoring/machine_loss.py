@@ -82,17 +82,15 @@ def _ray_risks(config: Config, status: ClusterStatus) -> Iterator[tuple[str, str
     if ray["head"] is not None and ray["head"] in hosts:
         yield "busy_head", f"Ray's head {ray['head']} runs cluster processes: start it with --num-cpus=0"
     elif ray["head"] is not None and _machine(status, ray["head"]) in {_machine(status, host) for host in hosts}:
-        yield (
-            "shared_head",
-            f"Ray's head {ray['head']} shares its machine with a worker: give the pods an anti-affinity",
-        )
+        advice = "give the pods an anti-affinity"
+        yield "shared_head", f"Ray's head {ray['head']} shares its machine with a worker: {advice}"
     if "machines" in ray and (unknown := set(filter(None, hosts)) - ray["machines"].keys()):
         yield "ray_unknown", f"it is not known yet on which machine the pod {min(unknown)} runs"
-    places: Counter[str | None] = Counter()
+    capacities: Counter[str | None] = Counter()
     for row in status.get("machines", []):  # a rebooted machine is listed once for each of its Ray nodes
         if row["state"] == "up":
-            places[_machine(status, row["address"])] += processes_fitting(row["cpus"], config.ray.cpus_per_role)
+            capacities[_machine(status, row["address"])] += processes_fitting(row["cpus"], config.ray.cpus_per_role)
     needed = len(status["members"]) + 1  # and the coordinator
-    left = sum(places.values()) - max(places.values(), default=0)
+    left = sum(capacities.values()) - max(capacities.values(), default=0)
     if left < needed:
         yield "capacity", f"without the largest machine, Ray has CPUs for {left} of {needed} processes: add a machine"

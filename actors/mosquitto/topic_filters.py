@@ -77,7 +77,7 @@ def _text(grants: Sequence[Grant], depth: int, conjunctions: int) -> str | None:
         else:
             others.append(one)
     if exact:
-        others.insert(0, tree.member_of(TOPIC, exact) if exact[1:] else tree.comparison(TOPIC, "==", exact[0]))
+        others.insert(0, tree.member_of(TOPIC, exact) if len(exact) > 1 else tree.comparison(TOPIC, "==", exact[0]))
     text = "\nor ".join(map(text_of, others)) or template.NONE
     try:
         template.check(text, conjunctions)
@@ -91,26 +91,23 @@ def _conjunctions(grant: Grant, exact_depth: int) -> Iterator[Tree]:
     if any(_covers(one, levels) for one in denied):
         return
     common: list[Tree] = []
-    if levels[0] in ("+", "#"):
+    if levels[0] in ("+", "#"):  # in MQTT, a leading wildcard does not match topics that begin with $
         common.append(tree.Not(tree.string_match(TOPIC, "starts_with", "$")))
     if not _has_client(levels) and any(_has_client(one) for one in grant.denied):
         # A client id with a slash would shift the levels of the denied topic. This test fails only for such ids.
         common.append(tree.comparison(TOPIC, "!=", f"#{CLIENT}"))
     if levels[-1] != "#":
-        found = [_exactly(levels, denied)]
+        alternatives = [_exactly(levels, denied)]
     else:
         lengths = [len(_fixed_part(one)) for one in (levels, *(one for one in denied if _needs_level_count(one)))]
         depth = max(*lengths, exact_depth if _is_inexact(grant) else 0)
-        found = [_exactly(_padded(levels, count), denied) for count in range(max(len(levels) - 1, 1), depth + 1)]
-        found.append(list(_deeper(levels, denied, depth)))
-    yield from (tree.all_of([*_with_one_list(parts), *common]) for parts in found if parts is not None)
+        alternatives = [_exactly(_padded(levels, count), denied) for count in range(max(len(levels) - 1, 1), depth + 1)]
+        alternatives.append(list(_deeper(levels, denied, depth)))
+    yield from (tree.all_of([*_with_one_list(parts), *common]) for parts in alternatives if parts is not None)
 
 
 def _with_one_list(parts: list[Tree]) -> list[Tree]:
-    """Merge several `!=` predicates into one `not in` predicate.
-
-    Normalising them separately would take quadratic time.
-    """
+    """Merge several `!=` predicates into one `not in`, because normalising them separately takes quadratic time."""
     unequal = {one: one.value for one in parts if isinstance(one, Comparison) and one.operator == "!="}
     if len(unequal) < 2:
         return parts
@@ -123,12 +120,12 @@ def _exactly(levels: Levels, denied: Sequence[Levels]) -> list[Tree] | None:
     Returns None if all of its topics are denied.
     """
     parts = [_like(levels), tree.Not(_like(("+",) * (len(levels) + 1)))] if "+" in levels else [_equal(levels, "==")]
-    for one in denied:
-        if _covers(one, levels):
+    for denial in denied:
+        if _covers(denial, levels):
             return None
-        if _overlap(one, levels):
-            same = _padded(one, len(levels))
-            parts.append(tree.Not(_like(same)) if "+" in same else _equal(same, "!="))
+        if _overlap(denial, levels):
+            padded = _padded(denial, len(levels))
+            parts.append(tree.Not(_like(padded)) if "+" in padded else _equal(padded, "!="))
     return parts
 
 
@@ -139,11 +136,11 @@ def _deeper(levels: Levels, denied: Sequence[Levels], depth: int) -> Iterator[Tr
     for index, level in enumerate(levels[:-2]):
         if level == "+" and levels[index + 1] != "+":  # exclude topics in which this `%` could span several levels
             yield tree.Not(_like((*levels[:index], "+", *levels[index:-1], "+")))
-    for one in denied:
-        fixed = _fixed_part(one)
+    for denial in denied:
+        fixed = _fixed_part(denial)
         if len(fixed) > depth:
             yield tree.Not(_like(fixed)) if "+" in fixed else _equal(fixed, "!=")
-        if one[-1] == "#":
+        if denial[-1] == "#":
             yield tree.Not(_at_least((*fixed, "+")))
 
 
@@ -156,13 +153,10 @@ def _like(levels: Levels) -> Tree:
 
 
 def _at_least(levels: Levels) -> Tree:
-    """Return a predicate that matches topics beginning with these levels. The last level must be `+`.
-
-    It is a prefix test where possible, and otherwise a `like` pattern.
-    """
-    return (
-        _like(levels) if "+" in levels[:-1] else tree.string_match(TOPIC, "starts_with", "/".join((*levels[:-1], "")))
-    )
+    """Return a predicate that matches topics beginning with these levels. The last level must be `+`."""
+    if "+" in levels[:-1]:
+        return _like(levels)
+    return tree.string_match(TOPIC, "starts_with", "/".join((*levels[:-1], "")))
 
 
 def _fixed_part(levels: Levels) -> Levels:

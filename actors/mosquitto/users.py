@@ -36,10 +36,7 @@ LIMITS: Final = Limits(
 )
 """The limits of imported roles. Mosquitto has no quotas per user, and a long ACL needs many conjunctions."""
 LONG_ACL_LIMITS: Final = msgspec.structs.replace(LIMITS, conjunctions=8 * DEFAULT_LIMITS.conjunctions)
-"""Higher limits for an imported role with a very long ACL.
-
-Such a role also needs a higher `filters.conjunctions` setting.
-"""
+"""Higher limits for an imported role with a very long ACL, which also needs a higher `filters.conjunctions`."""
 
 
 class Rights(NamedTuple):
@@ -150,10 +147,7 @@ class UserConverter:
         return self._filters[grants]
 
     def _role(self, rights: Rights, wanted: str) -> str:
-        """Return the name of the role that has these rights, creating the role if needed.
-
-        A new role's name is derived from `wanted`.
-        """
+        """Return the name of the role with these rights. If there is none, create one that is named after `wanted`."""
         if rights not in self._roles:
             name = {UNRESTRICTED: "unrestricted", NO_ACCESS: "no-access"}.get(rights, wanted)
             self._roles[rights] = self._role_names.unused(re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:56])
@@ -197,9 +191,8 @@ class UserConverter:
             source = one.source
             if not source.allows_anonymous or one.uses_identity:
                 continue
-            line = (
-                source.options.get("listener_allow_anonymous") or source.options.get("allow_anonymous") or source.line
-            )
+            options = source.options
+            line = options.get("listener_allow_anonymous") or options.get("allow_anonymous") or source.line
             if one.name in self._acls and one.name not in self._passwords:
                 reason = "without a password_file, any client could claim any user name"
                 self._report.add("not converted", line, f"{reason}; {one.name} now refuses clients that send a name")
@@ -215,13 +208,13 @@ class UserConverter:
         return users
 
     def _certificates(self) -> Certificates | None:
-        found = [(one, self._rights(one, "")) for one in self._listeners if one.uses_identity]
-        if not found:
+        listeners = [(one, self._rights(one, "")) for one in self._listeners if one.uses_identity]
+        if not listeners:
             return None
-        rights = found[0][1]
-        for one, other in found:
+        first, rights = listeners[0]
+        for one, other in listeners:
             if other != rights:
-                reason = f"its ACL patterns differ from those of {found[0][0].name}"
+                reason = f"its ACL patterns differ from those of {first.name}"
                 self._report.add("not converted", one.source.line, f"{one.name} admits only listed users: {reason}")
-        names = tuple(one.name for one, other in found if other == rights)
+        names = tuple(one.name for one, other in listeners if other == rights)
         return Certificates(role=self._role(rights, "acl-patterns"), listeners=names)

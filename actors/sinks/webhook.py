@@ -121,13 +121,13 @@ def _signing_keys(path: str) -> list[bytes]:
 
 
 def _headers(settings: WebhookSink) -> dict[str, str]:
-    given = [(name, value, "headers") for name, value in settings.headers.items()]
+    entries = [(name, value, "headers") for name, value in settings.headers.items()]
     if settings.headers_file is not None:
         lines = (line.partition(":") for line in read_setting(settings.headers_file).splitlines() if line.strip())
-        given += [(name if colon else "", value.strip(), settings.headers_file) for name, colon, value in lines]
+        entries += [(name if colon else "", value.strip(), settings.headers_file) for name, colon, value in lines]
     content_type = "text/plain; charset=utf-8" if settings.format == "ntfy" else "application/json"
     headers = CIMultiDict({"Content-Type": content_type})
-    for name, value, source in given:
+    for name, value, source in entries:
         if not _HEADER_NAME.fullmatch(name) or not value.isprintable():
             raise ConfigError(f"{source}: each header must have the form `Name: value`, on one line")
         headers[name] = value

@@ -248,7 +248,7 @@ def _named(pid: int | None) -> str:
     """Describe a process as `cluster 'lab'` if it belongs to one, otherwise as `process 12 (python -m http.server)`."""
     if pid is None:
         return "a process of another user"
-    line = set(_line_of(pid))
+    line = set(_pid_and_ancestors(pid))
     for one in running():
         if one.run.pid in line:
             return f"cluster {one.run.name!r}"
@@ -263,8 +263,7 @@ def _is_left_over(pid: int | None) -> bool:
     return Path(command_of(parents().get(pid, 0)).partition(" --")[0]).name != RAYLET
 
 
-def _line_of(pid: int) -> Iterator[int]:
-    """Yield a pid and the pids of all its ancestors."""
+def _pid_and_ancestors(pid: int) -> Iterator[int]:
     parent_of = parents()
     while pid:
         yield pid

@@ -72,22 +72,22 @@ def _find_source(config: Config, folder: Path | None) -> LocalDisk | None:
         if not (folder / FOLDER).is_dir():
             raise OutputError(f"no matched output: there is no folder {FOLDER} in it", file=str(folder))
         return LocalDisk(folder)
-    found = {one.parent.resolve() for one in config.directory.rglob(FOLDER)}
+    folders = {one.parent.resolve() for one in config.directory.rglob(FOLDER)}
     if config.output.path is not None and isinstance(disk := output_places(config)[0], LocalDisk) and slots_in(disk):
-        found = {disk.root}
-    if len(found) > 1:
-        raise OutputError(f"choose one matched output with --output: {', '.join(sorted(map(str, found)))}")
-    return LocalDisk(found.pop()) if found else None
+        folders = {disk.root}
+    if len(folders) > 1:
+        raise OutputError(f"choose one matched output with --output: {', '.join(sorted(map(str, folders)))}")
+    return LocalDisk(folders.pop()) if folders else None
 
 
 def _check_same_log(source: LocalDisk, disk: Disk, slot: int) -> None:
     """Raise OutputError unless the slot's write-ahead files continue the log that `disk` will hold."""
     folder = slot_folder(slot)
-    own, there = newest(source.names(folder)), newest(disk.names(folder))
-    if own is None and there is None and any(map(file_named, source.names(folder))):
+    ours, theirs = newest(source.names(folder)), newest(disk.names(folder))
+    if ours is None and theirs is None and any(map(file_named, source.names(folder))):
         reason = f"has no manifest for the files in {source}/{folder}: keep the cluster's previous output.path"
         raise OutputError(reason, file=str(disk))
-    if own and there and (own != there or source.read(f"{folder}/{own}") != disk.read(f"{folder}/{there}")):
+    if ours and theirs and (ours != theirs or source.read(f"{folder}/{ours}") != disk.read(f"{folder}/{theirs}")):
         raise OutputError(f"already holds another log of slot {slot}: choose an empty output.path", file=str(disk))
 
 

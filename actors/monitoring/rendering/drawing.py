@@ -69,16 +69,16 @@ def draw(
         axes = figure.add_axes((left, 1 - top - size[1], *size))
         axes.set_title(panel["title"], size=10, loc="left")
         named = [pair for answer in answered for pair in answer.named()]
-        if not any(not math.isnan(value) for _, one in named for value in one.values):
-            _nothing(axes, panel)
+        if all(math.isnan(value) for _, one in named for value in one.values):
+            _draw_no_data(axes, panel)
             continue
         match panel["type"]:
             case "timeseries":
-                _lines(axes, panel, named, marks, window)
+                _draw_lines(axes, panel, named, marks, window)
             case "heatmap":
-                _heatmap(axes, panel, named, window)
+                _draw_heatmap(axes, panel, named, window)
             case "stat":
-                _number(axes, panel, named)
+                _draw_stat(axes, panel, named)
             case other:
                 raise ValueError(f"panel {panel['title']!r} is of type {other!r}, which is not drawn")
         _fit_labels(axes, place["x"] / 24 + 0.1 / width, figure.bbox.width)
@@ -119,13 +119,13 @@ def _time_axis(axes: Axes, window: tuple[float, float]) -> None:
     axes.tick_params(labelsize=8)
 
 
-def _nothing(axes: Axes, panel: Document) -> None:
+def _draw_no_data(axes: Axes, panel: Document) -> None:
     axes.set_xticks([])
     axes.set_yticks([])
     axes.text(0.5, 0.5, defaults(panel).get("noValue", "no data"), ha="center", va="center", color="#777777")
 
 
-def _lines(
+def _draw_lines(
     axes: Axes, panel: Document, named: Sequence[tuple[str, Series]], marks: Sequence[Mark], window: tuple[float, float]
 ) -> None:
     settings = defaults(panel)
@@ -170,11 +170,11 @@ def _lines(
     _time_axis(axes, window)
 
 
-def _with_holes(one: Series) -> tuple[list[float], list[float]]:
+def _with_holes(series: Series) -> tuple[list[float], list[float]]:
     """Return a series' times and values with a NaN in each gap, so that the plotted line breaks there."""
-    step = min((later - time for time, later in pairwise(one.times)), default=0.0)
-    times, values = list(one.times[:1]), list(one.values[:1])
-    for (time, later), value in zip(pairwise(one.times), one.values[1:], strict=True):
+    step = min((later - time for time, later in pairwise(series.times)), default=0.0)
+    times, values = list(series.times[:1]), list(series.values[:1])
+    for (time, later), value in zip(pairwise(series.times), series.values[1:], strict=True):
         if later - time > 1.5 * step:
             times.append(time + step)
             values.append(math.nan)
@@ -193,7 +193,9 @@ def _number_or_0(value: float | None) -> float:
     return 0.0 if value is None or math.isnan(value) else value
 
 
-def _heatmap(axes: Axes, panel: Document, named: Sequence[tuple[str, Series]], window: tuple[float, float]) -> None:
+def _draw_heatmap(
+    axes: Axes, panel: Document, named: Sequence[tuple[str, Series]], window: tuple[float, float]
+) -> None:
     """Draw a histogram over time, converting its cumulative buckets to per-bucket counts."""
     unit = panel.get("options", {}).get("yAxis", {}).get("unit") or defaults(panel).get("unit", "short")
     rows = sorted(((float(one.labels["le"].replace("+Inf", "inf")), one) for _, one in named), key=lambda row: row[0])
@@ -217,7 +219,7 @@ def _heatmap(axes: Axes, panel: Document, named: Sequence[tuple[str, Series]], w
     _time_axis(axes, window)
 
 
-def _number(axes: Axes, panel: Document, named: Sequence[tuple[str, Series]]) -> None:
+def _draw_stat(axes: Axes, panel: Document, named: Sequence[tuple[str, Series]]) -> None:
     axes.set_xticks([])
     axes.set_yticks([])
     settings = defaults(panel)

@@ -62,44 +62,44 @@ class Publishing:
         self._reader = cache(lambda preset: payload_reader(_with_preset(config, preset) if preset else config))
         self._packer = AttributePacker()
 
-    async def readings(self, _: web.Request, caller: Caller, given: PublishParameters, body: bytes) -> Published:
-        valid_for = _validity(given)
+    async def readings(self, _: web.Request, caller: Caller, query: PublishParameters, body: bytes) -> Published:
+        valid_for = _validity(query)
         readings, warning = _readings_in(body), ""
 
         async def publish(client: Client) -> dict[int, str]:
             nonlocal warning
-            if body.find(b"[", 1) > 0:
+            if body.find(b"[", 1) > 0:  # otherwise no reading can have a list
                 warning = await _flatten_lists(readings, client.limits)
-            keys = [self._key(given.key, one) async for one in in_turns(readings)] if given.key else []
-            return await client._publish_each(readings, given.ack, valid_for, keys)
+            keys = [self._key(query.key, one) async for one in in_turns(readings)] if query.key else []
+            return await client._publish_each(readings, query.ack, valid_for, keys)
 
         await self._acknowledged(caller, publish, readings)
         return Published(len(readings), warning)
 
-    async def message(self, request: web.Request, caller: Caller, given: TopicParameters, body: bytes) -> Published:
+    async def message(self, request: web.Request, caller: Caller, query: TopicParameters, body: bytes) -> Published:
         declared = None if request.content_type in _UNTYPED else request.content_type
         if declared is not None and not (declared.isascii() and declared.isprintable()):
             raise HttpError(400, "malformed", "the header Content-Type is not a media type")
-        content = Content(payload=body, qos=1, retain=given.retain, content_type=declared)
-        return await self._message(caller, "", request.match_info["topic"], content, given)
+        content = Content(payload=body, qos=1, retain=query.retain, content_type=declared)
+        return await self._message(caller, "", request.match_info["topic"], content, query)
 
-    async def things_stack(self, _: web.Request, caller: Caller, given: AckParameters, body: bytes) -> Published | None:
+    async def things_stack(self, _: web.Request, caller: Caller, query: AckParameters, body: bytes) -> Published | None:
         event = await _event_in(body, "The Things Stack")
         application = _level(event, "end_device_ids.application_ids.application_id")
         topic = f"v3/{application}/devices/{_level(event, 'end_device_ids.device_id')}/up"
         if "uplink_message" not in event:
             return None
-        return await self._message(caller, "the-things-stack", topic, Content(payload=body), given)
+        return await self._message(caller, "the-things-stack", topic, Content(payload=body), query)
 
     async def chirpstack(
-        self, _: web.Request, caller: Caller, given: ChirpStackParameters, body: bytes
+        self, _: web.Request, caller: Caller, query: ChirpStackParameters, body: bytes
     ) -> Published | None:
         event = await _event_in(body, "ChirpStack")
-        if given.event != "up":
+        if query.event != "up":
             return None
         application, device = _level(event, "deviceInfo.applicationId"), _level(event, "deviceInfo.devEui")
         topic = f"application/{application}/device/{device}/event/up"
-        return await self._message(caller, "chirpstack", topic, Content(payload=body), given)
+        return await self._message(caller, "chirpstack", topic, Content(payload=body), query)
 
     def _key(self, template: str, reading: Any) -> str | RejectedError:
         try:
@@ -108,7 +108,7 @@ class Publishing:
             return error
 
     async def _message(
-        self, caller: Caller, preset: str, topic: str, content: Content, given: AckParameters
+        self, caller: Caller, preset: str, topic: str, content: Content, query: AckParameters
     ) -> Published:
         """Publish the attributes of a message's payload. Without a `preset`, the payload travels too, as in MQTT."""
         if not is_topic(topic) or is_reserved(topic):
@@ -145,7 +145,7 @@ class Publishing:
                     carried = content_attributes(reading_content(content, reading_payload(one)), string_bytes)
                 publications.append(carried | one)
             valid_for = math.inf if keys else 0
-            return await client._publish_each(publications, given.ack, valid_for, keys * len(readings), original)
+            return await client._publish_each(publications, query.ack, valid_for, keys * len(readings), original)
 
         await self._acknowledged(caller, publish, readings)
         return Published(len(readings), warning)
@@ -179,21 +179,19 @@ def _status_of(reasons: Sequence[str]) -> tuple[int, str]:
 
 def _with_preset(config: Config, preset: str) -> Config:
     """Return a configuration whose payload rules are the configured ones for this preset, then the preset itself."""
-    rules = [
-        *(rule for rule in config.mqtt.payloads if rule.preset == preset),
-        msgspec.convert({"preset": preset}, MqttPayload),
-    ]
+    rules = [rule for rule in config.mqtt.payloads if rule.preset == preset]
+    rules.append(msgspec.convert({"preset": preset}, MqttPayload))
     return msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, payloads=rules))
 
 
-def _validity(given: PublishParameters) -> float:
+def _validity(query: PublishParameters) -> float:
     try:
-        seconds = math.inf if given.valid_for == "forever" else seconds_of(given.valid_for, "valid_for")
+        seconds = math.inf if query.valid_for == "forever" else seconds_of(query.valid_for, "valid_for")
     except ValueError as error:
         raise HttpError(400, "parameter", str(error)) from None
     if not (0 <= seconds < 1 << 40 or seconds == math.inf):
         raise HttpError(400, "parameter", "valid_for is out of range; `forever` retains a reading without an end")
-    if given.key and not seconds:
+    if query.key and not seconds:
         raise HttpError(400, "parameter", "key replaces a retained reading, so it needs valid_for")
     return seconds
 
@@ -205,7 +203,7 @@ def _readings_in(body: bytes) -> list[Any]:
     try:
         document = _json_in(body, "the body")
         readings = document if isinstance(document, list) else [document]
-    except HttpError:
+    except HttpError:  # try JSON lines, if the first line looks like a complete object
         lines = list(islice((one for one in enumerate(body.splitlines(), 1) if one[1].strip()), READINGS_MAX + 1))
         if len(lines) < 2 or not lines[0][1].rstrip().endswith(b"}"):
             raise
@@ -228,12 +226,12 @@ async def _flatten_lists(readings: list[Any], limits: Limits) -> str:
 
 
 def _has_list(reading: dict[str, Any]) -> bool:
-    values = list(reading.values())
-    for value in values:
+    pending = list(reading.values())
+    for value in pending:  # the list grows as nested objects are found
         if type(value) is list:
             return True
         if type(value) is dict:
-            values.extend(value.values())
+            pending.extend(value.values())
     return False
 
 
@@ -241,9 +239,8 @@ def _json_in(data: bytes, where: str) -> Any:
     try:
         return msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise HttpError(
-            400, "malformed", f"{where} is not JSON: {error}" if data.strip() else "the body is empty"
-        ) from None
+        reason = f"{where} is not JSON: {error}" if data.strip() else "the body is empty"
+        raise HttpError(400, "malformed", reason) from None
     except RecursionError:
         raise HttpError(400, "malformed", f"{where} is nested too deeply") from None
 

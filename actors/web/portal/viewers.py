@@ -91,12 +91,12 @@ class Portal:
 
     def join(self, address: str, user: str = "") -> Viewer:
         """Admit a viewer. Raises RefusedError at the address's limit, or at the user's share of the total."""
-        most, most_here = self._settings.viewers, self._settings.viewers_per_address
+        limit, address_limit = self._settings.viewers, self._settings.viewers_per_address
         if not self._quota.take(user):
-            raise RefusedError(f"the page has its limit of {most} viewers", code="limit")
-        if self._addresses[address] >= most_here:
+            raise RefusedError(f"the page has its limit of {limit} viewers", code="limit")
+        if self._addresses[address] >= address_limit:
             self._quota.release(user)
-            raise RefusedError(f"the page has its limit of {most_here} viewers from your address", code="limit")
+            raise RefusedError(f"the page has its limit of {address_limit} viewers from your address", code="limit")
         self._addresses[address] += 1
         self._viewers.add(viewer := Viewer(address, user))
         return viewer
@@ -188,10 +188,7 @@ class Portal:
         )
 
     def _close(self, query: MapQuery) -> None:
-        """Close a map query.
-
-        Its stations no longer count as live, unless another open query covers them.
-        """
+        """Close a map query. Its stations no longer count as live, unless another open query covers them."""
         del self.pictures[query]
         if MapQuery(query.quantity) in self.pictures:
             return

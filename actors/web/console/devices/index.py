@@ -127,18 +127,18 @@ class Device(msgspec.Struct, array_like=True):
         """When the device becomes silent. The map draws a hollow marker after as many intervals."""
         return 0 if self.is_offline else self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
 
-    def take(self, sighting: Sighting) -> bool:
+    def take(self, row: Sighting) -> bool:
         """Add a sighting, and return whether it is a reading."""
-        about = about_of({CONTENT: sighting.content}) if sighting.content else None
+        about = about_of({CONTENT: row.content}) if row.content else None
         if about is None or about.kind not in AVAILABILITY:
-            self._take_reading(sighting)
+            self._take_reading(row)
             for name, value in about.names.items() if about else ():
-                self.values.setdefault(name, (value, sighting.seen_s))
+                self.values.setdefault(name, (value, row.seen_s))
             return True
         if about.kind == "online":
-            self.online_s = max(self.online_s, sighting.seen_s)
+            self.online_s = max(self.online_s, row.seen_s)
         else:
-            self.offline_s = max(self.offline_s, sighting.seen_s)
+            self.offline_s = max(self.offline_s, row.seen_s)
         return False
 
     def _take_reading(self, row: Sighting) -> None:
