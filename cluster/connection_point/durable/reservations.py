@@ -1,7 +1,7 @@
 """Reserves queue positions, so that a new subscription gets its retained messages before live ones.
 
 Retained messages are queued like other notifications, and must precede the subscription's live matches. Live matches
-can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation, or *place*, of
+can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation of
 RESERVED positions after the last one in use. Nothing behind the reservation is sent until all its retained messages
 are queued and on disk. The unused positions then count as settled.
 

@@ -156,14 +156,7 @@ class RuleRunner:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def open(
-        self,
-        session: Session,
-        number: int,
-        parsed: ParsedRule | None,
-        *,
-        filter: str,
-        again: bool,
-        wants_retained: bool,
+        self, session: Session, number: int, rule: ParsedRule | None, *, filter: str, again: bool, wants_retained: bool
     ) -> None:
         """Start, replace or remove a subscription's rule. An update that keeps the same rule keeps its state.
 
@@ -173,14 +166,14 @@ class RuleRunner:
             wants_retained: Retained messages are processed first, through `take_retained`.
         """
         former = session.rule_subscriptions.get(number)
-        if former is not None and former.running_rule is not None and former.parsed == parsed:
+        if former is not None and former.running_rule is not None and former.parsed == rule:
             former.filter = filter
             former.running_rule.side_messages.set_filter(filter)
             self.context_changed(session)  # the logged inputs would replay differently with this filter too
             return
         self.close(session, number)
-        if parsed is not None:
-            subscription = self.begin(session, number, filter, parsed)
+        if rule is not None:
+            subscription = self.begin(session, number, filter, rule)
             subscription.awaits_retained = wants_retained
             if again and session.rules.coming is not None and number not in session.subscriptions.replays:
                 subscription.awaits_state = True
@@ -199,10 +192,9 @@ class RuleRunner:
         for_rows, for_backlog = self.budgets.of(session)
         replay = session.subscriptions.replays.get(number)
         start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
-        running_rule = (
-            None if parsed is None else RunningRule(parsed, start_us, self._limits, for_rows, session.context)
-        )
-        if running_rule is not None:
+        running_rule = None
+        if parsed is not None:
+            running_rule = RunningRule(parsed, start_us, self._limits, for_rows, session.context)
             running_rule.side_messages.set_filter(filter)
             running_rule.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
         if running_rule is not None and session.is_condition:

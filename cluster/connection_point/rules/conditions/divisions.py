@@ -180,11 +180,9 @@ class Divisions:
     def _definition(self, session: Session) -> Definition | None:
         """Return the definition that a condition's session runs, or None if it is obsolete or not known yet."""
         definition = self.definitions.get(part_of(session.client_id)[0])
-        return (
-            definition
-            if definition is not None and definition.generation == generation_of(session.as_durable.instance)
-            else None
-        )
+        if definition is None or definition.generation != generation_of(session.as_durable.instance):
+            return None
+        return definition
 
     def listed(self, session: Session) -> Part | None:
         """Return the coordinator's entry for a condition's session. A part that is new or used up has none."""
