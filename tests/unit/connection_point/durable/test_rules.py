@@ -90,9 +90,9 @@ async def test_nothing_is_left_on_disk_of_a_closed_subscription() -> None:
         summed = await client.subscribe(SUM)
         await publish(client, 1)
         disk = session_disks(local)[HOME]
-        assert disk.read().sessions[0].rule_subscriptions
+        assert disk.read().sessions[0].rule_states
         await summed.close()
-        assert not disk.read().sessions[0].rule_subscriptions
+        assert not disk.read().sessions[0].rule_states
         assert gauge(local, "folds") == gauge(local, "fold_bytes") == 0
 
 
