@@ -443,5 +443,5 @@ def summarise(document: ClusterStatus) -> str:
         if count > 1 or layer == MATCHER
     ]
     valid = sum(row.get("counters", {}).get("valid_publications", 0) for row in document["members"])
-    kept = {"durable session": document.get("durable_sessions", 0), "valid publication": valid}
+    kept = {"durable session": document.get("durable_sessions", 0), "retained message": valid}
     return ", ".join([*parts, *(plural(count, noun) for noun, count in kept.items() if count)])

@@ -56,8 +56,8 @@ def configuration():
         yield table(("key", "default", "description"), rows)
     yield "## sinks"
     yield from _keys("sinks.NAME", Sink, {})
-    yield "## pipeline"
-    yield from _keys("pipeline", PipelineSettings, {})
+    _, *pipeline = _keys("pipeline", PipelineSettings, {})  # Its first heading would repeat the section's.
+    yield from ("## pipeline", *pipeline)
 
 
 METRIC_SECTIONS = {

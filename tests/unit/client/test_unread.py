@@ -181,7 +181,7 @@ def test_unread_retained_messages_are_not_lost(caplog: pytest.LogCaptureFixture)
 
     run(main())
     (told,) = caplog.messages
-    assert "64 wait on the cluster's disk once its retained publications have arrived" in told
+    assert "64 wait on the cluster's disk once its retained messages have arrived" in told
 
 
 @pytest.mark.full

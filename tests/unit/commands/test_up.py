@@ -210,7 +210,7 @@ def test_a_restarted_cluster_reports_what_it_resumes_with() -> None:
     back = {"replaced": ["matcher 0"], "phases_ms": {"start": 656}}
     document = {"members": members, "durable_sessions": 1, "recovered": 1, "recoveries": [back]}
     incidents = Incidents()
-    assert incidents.news(document) == ["goes on: 2 matchers, 1 durable session, 3 valid publications"]
+    assert incidents.news(document) == ["goes on: 2 matchers, 1 durable session, 3 retained messages"]
     assert incidents.news(document) == []
     # Both loss and recovery are reported, even if the recovery ended between two polls by `up`.
     told = ["lost matcher 0", "recovered matcher 0 in 656 ms"]
