@@ -6,6 +6,8 @@ import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parent
+HELPERS = {"spark.bulk", "spark.exit_point", "spark.load", "throttle"}
+"""Modules that are runnable only because a benchmark starts them as processes."""
 
 
 def _summary(path: Path) -> str:
@@ -15,7 +17,7 @@ def _summary(path: Path) -> str:
 
 
 def index() -> dict[str, str]:
-    """Return the summary of each runnable module by name, without aliases."""
+    """Return the summary of each benchmark by name."""
     found = {}
     for path in ROOT.rglob("*.py"):
         if path == ROOT / "__main__.py" or b'\nif __name__ == "__main__":' not in path.read_bytes():
@@ -23,9 +25,9 @@ def index() -> dict[str, str]:
         sources = [path]
         if path.stem == "__main__":
             sources = [path.with_name("command.py"), path, path.with_name("__init__.py")]
-        summary = next(filter(None, map(_summary, sources)), "")
-        if not summary.startswith("An alias"):
-            found[".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__main__")] = summary
+        name = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__main__")
+        if name not in HELPERS:
+            found[name] = next(filter(None, map(_summary, sources)), "")
     return dict(sorted(found.items()))
 
 

@@ -28,10 +28,10 @@ from typing import Any
 
 from bench import workloads
 from bench.common.measurements import Span, spans
-from bench.scaling import matrix as scaling_matrix
 from bench.scaling import plot as scaling_plot
 from bench.scaling.report import Deliveries, all_results, deliveries, failed
 from bench.scaling.run import LAYERS, Change, Observed, Slices, drive, prepare_workload
+from bench.scaling.table import comparison
 from cluster.config import STRATEGIES
 
 
@@ -73,8 +73,6 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--timeout", type=float, default=120.0, help="seconds that one change may take")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--plot", type=Path, metavar="FILE.png", help="plot throughput and latency over time")
-    parser.add_argument("--matrix", action="store_true", help="scale every layer out and in, and print one table")
-    parser.add_argument("--matrix-subscriptions", type=int, nargs="+", default=[10_000, 100_000], metavar="N")
     parser.add_argument("--json", action="store_true", help="print one JSON object per change")
     return parser
 
@@ -93,8 +91,6 @@ def main(arguments: list[str] | None = None) -> int:
     if min(options.subscriptions, options.clients, options.publishers) < 1 or options.publish_rate <= 0:
         raise SystemExit("bench.scaling: subscriptions, clients, publishers and the publish rate must be positive")
     strategies = options.strategy or ["waves"]
-    if options.matrix:
-        return scaling_matrix.run(options, strategies[0])
     change = change_of(options)
     material = prepare_workload(options)
     rows: list[dict[str, Any]] = []
@@ -108,7 +104,7 @@ def main(arguments: list[str] | None = None) -> int:
         if options.json:
             print(json.dumps(rows[-1]), flush=True)
     if not options.json:
-        print(scaling_matrix.comparison(rows))
+        print(comparison(rows))
     if options.plot is not None:
         runs = [
             scaling_plot.StrategyRun(

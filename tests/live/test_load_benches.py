@@ -46,7 +46,7 @@ def test_a_rising_and_falling_load_loses_nothing() -> None:
 @pytest.mark.slow
 def test_the_pipeline_counts_a_shared_process_once() -> None:
     small = "--placement", "shared", "--seconds", "0.5", "--subscriptions", "200", "--json"
-    figures = json.loads(printed([sys.executable, "-m", "bench.pipeline", *small]))
+    figures = json.loads(printed([sys.executable, "-m", "bench.throughput", *small]))
     assert set(figures["cpu_s"]) == {"shared", "subscribers", "publisher"}
 
 

@@ -1,15 +1,17 @@
 """`python -m bench` lists the benchmarks."""
 
-from bench import pipeline, throughput
-from bench.__main__ import index
+import re
+
+from bench.__main__ import ROOT, index
 
 
 def test_every_benchmark_has_a_summary():
     listed = index()
     assert {"edge", "fleet", "fleet.mixed", "throughput"} <= listed.keys()
-    assert not {"pipeline", "workloads", "fleet.load"} & listed.keys()
+    assert not {"throttle", "workloads", "fleet.load"} & listed.keys()
     assert all(listed.values())
 
 
-def test_the_old_name_of_the_throughput_benchmark_is_an_alias():
-    assert pipeline.main is throughput.main
+def test_a_page_of_the_manual_names_every_benchmark():
+    manual = " ".join(path.read_text(encoding="utf-8") for path in ROOT.parent.glob("docs/**/*.md"))
+    assert [name for name in index() if not re.search(rf"bench\.{name}\b", manual)] == []

@@ -19,11 +19,11 @@ from bench.common.load import Log
 from bench.common.measurements import Span
 from bench.common.oracle import Arrived, Churned, Expected, Verdict
 from bench.scaling import command as scaling
-from bench.scaling import matrix as scaling_matrix
 from bench.scaling import plot as scaling_plot
 from bench.scaling import report as scaling_report
 from bench.scaling.load import ChurnLog
 from bench.scaling.run import Change, Observed, Traffic, afterwards, steps_over
+from bench.scaling.table import comparison
 from cluster import parse
 
 PUBLISHERS = 3
@@ -448,26 +448,10 @@ def test_what_others_print_is_not_among_the_json(
 
 
 def test_tables_show_the_results(figures: dict[str, Any]) -> None:
-    heading, rule, line = scaling_matrix.table([figures]).splitlines()
-    assert heading.count("|") == rule.count("|") == line.count("|") == len(scaling_matrix.COLUMNS) + 1
-    assert "| matchers 1->3 | 12 | done | 250 / 250 | 250 / 250 | 250 / 250 |" in line
-    assert line.endswith("| 0 |")
-    text = scaling_matrix.comparison([figures, figures | {"strategy": "stop_swap", "lost": 3}])
+    text = comparison([figures, figures | {"strategy": "stop_swap", "lost": 3}])
     assert text.splitlines()[0].split() == ["waves", "stop_swap"]
     assert ["lost", "0", "3"] in [one.split() for one in text.splitlines()]
     assert ["phases_s", "prepare", "4", "4"] in [one.split() for one in text.splitlines()]
-
-
-def test_the_matrix_ends_each_change_where_the_next_begins() -> None:
-    present = dict(scaling_matrix.START)
-    for change in scaling_matrix.CHANGES:
-        words = change.name.split()
-        if "->" in words[-1]:
-            before, after = (int(one) for one in words[-1].split("->"))
-            for layer, count in change.target.items():
-                assert present[layer] == before, change.name
-                assert count == after, change.name
-        present |= change.target
 
 
 def test_slices_are_three_or_four_numbers() -> None:
