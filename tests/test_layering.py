@@ -33,8 +33,9 @@ LAYERS = (
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
     ("users", "readings", "uplink"),
     ("ngsi", "links", "connection_point", "access_point", "matcher", "exit_point", "coordinator"),
-    ("membership", "output", "sdk", "cluster"),
+    ("membership", "output", "cluster"),
     ("testing", "spark"),
+    ("sdk",),
     ("autoscaler",),
     ("actors",),
 )

@@ -214,7 +214,7 @@ def _first_line(path: Path) -> str:
 def _unit_command(subcommand: str, config_path: str | None) -> str:
     """Return the unit's ExecStart line, with absolute paths and with `%` and `$` escaped for systemd."""
     here = shutil.which(sys.argv[0]) or shutil.which("kittiwake")
-    command: Sequence[str] = [str(Path(here).absolute())] if here else [sys.executable, "-m", "actors.cli"]
+    command: Sequence[str] = [str(Path(here).absolute())] if here else [sys.executable, "-m", "kittiwake"]
     if config_path is not None:
         config_path = str(Path(config_path).expanduser().absolute())
     words = [*command, subcommand, *([] if config_path is None else ["--config", config_path])]

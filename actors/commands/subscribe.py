@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from collections.abc import Set as AbstractSet
 
-    from cluster.client import Client, Notification
+    from cluster.client import Client, Notification, Policy
 
 BATCH = 1024
 READINGS = ("reading", "urgent")
@@ -99,7 +99,7 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
 def sub(
     filters: tuple[str, ...],
     client: ClientOptions,
-    policy: str,
+    policy: Policy,
     initial: Literal["none", "valid"],
     limit: int | None,
     envelope: bool,
@@ -199,7 +199,7 @@ def _quotes_hint(filters: tuple[str, ...]) -> str:
 async def _subscribe(
     filters: tuple[str, ...],
     options: ClientOptions,
-    policy: str,
+    policy: Policy,
     initial: Literal["none", "valid"],
     limit: int | None,
     envelope: bool,

@@ -49,7 +49,8 @@ class PublishingClient:
         """Publish one reading, waiting first if the publish window is full or the client is reconnecting.
 
         Args:
-            attributes: Maps names to bool, int, float, str or None. Nested mappings are flattened with dots.
+            attributes: Maps names to bool, int, float, str or None. Nested mappings and lists are flattened with dots.
+                A datetime becomes Unix seconds (UTC if it has no time zone), a date text, and a Decimal a number.
             ack: When to return. "none": as soon as the publication is queued for sending; rejections are then only
                 counted, in `rejected` and `not_kept`. "matched": when the broker has queued the publication for all its
                 subscribers. "stored": when the publication is also on disk in the matched output, which includes
@@ -112,7 +113,7 @@ class PublishingClient:
         return level
 
     def _check_key(self, key: str) -> None:
-        """Check the key by which a retained publication replaces another. Raises RefusedError if it is unsupported."""
+        """Check the key by which a retained message replaces another. Raises RefusedError if it is unsupported."""
         if not isinstance(key, str) or not key:
             raise ValueError(f"key is {key!r}, it must be a string that is not empty")
         try:
@@ -128,7 +129,7 @@ class PublishingClient:
     async def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
     ) -> None:
-        """Withdraw a retained publication, so that subscriptions opened after the call do not receive the publication.
+        """Withdraw a retained message, so that subscriptions opened after the call do not receive the publication.
 
         Withdrawing a publication that is not retained is not an error. The broker does not retain a later
         retransmission of a withdrawn publication. Cancelling the call does not undo the request.

@@ -6,7 +6,7 @@ They let editors complete a rule's keywords, and type checkers reject invalid co
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Protocol, Required, TypedDict, TypeVar, Unpack, overload
 
 if TYPE_CHECKING:
     from cluster.client.streams import Initial, Policy
@@ -15,6 +15,37 @@ if TYPE_CHECKING:
     from cluster.language.replay_clauses import PastKeywords
     from cluster.rules import keywords
 
+    class _Delivery(TypedDict, total=False):
+        """The keywords that every subscription accepts."""
+
+        policy: Policy
+        initial: Initial
+        wakes: bool
+
+    class _Plain(_Delivery, PastKeywords, total=False):
+        lifetime: Duration | None
+
+    class _When(_Delivery, keywords.WhenKeywords): ...
+
+    class _Silent(_Delivery, keywords.SilentKeywords): ...
+
+    class _Top(_Delivery, keywords.TopKeywords): ...
+
+    class _AtMost(_Delivery, keywords.AtMostKeywords): ...
+
+    class _Show(_Delivery, keywords.ShowKeywords): ...
+
+    class _Every(_Delivery, keywords.EveryKeywords): ...
+
+    class _Only(_Delivery, keywords.OnlyKeywords): ...
+
+    class _Sources(_Delivery, keywords.AnyRuleKeywords, total=False):
+        sources: Required[int]
+        prefer: str | None
+        rotate: Duration
+        identify: str | None
+
+
 Result_co = TypeVar("Result_co", covariant=True)
 
 
@@ -22,100 +53,23 @@ class SubscribeMethod(Protocol[Result_co]):
     """The type of a client's `subscribe` method. `Client.subscribe` describes the arguments."""
 
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        lifetime: Duration | None = None,
-        **past: Unpack[PastKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Plain]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.WhenKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_When]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.SilentKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Silent]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.TopKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Top]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.AtMostKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_AtMost]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.ShowKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Show]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.EveryKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Every]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        **rule: Unpack[keywords.OnlyKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Only]) -> Result_co: ...
     @overload
-    def __call__(
-        self,
-        filter: FilterLike = "true",
-        *,
-        policy: Policy = "block",
-        initial: Initial = "none",
-        wakes: bool = True,
-        sources: int,
-        prefer: str | None = None,
-        rotate: Duration = 600,
-        identify: str | None = None,
-        **rule: Unpack[keywords.AnyRuleKeywords],
-    ) -> Result_co: ...
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Sources]) -> Result_co: ...
 
 
 def with_rule_keywords(method: Callable[..., Result_co]) -> SubscribeMethod[Result_co]:

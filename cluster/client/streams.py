@@ -33,17 +33,18 @@ if TYPE_CHECKING:
     from cluster.interest.cards import SourceCard
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
+    from cluster.language.queue_policy import LatestPerKey
+
+    Policy = Literal["block", "drop_oldest", "drop_newest", "disconnect"] | LatestPerKey
+    """A slow-consumer policy: one of these names, or the result of `latest_per_key`."""
+else:
+    Policy = str  # a program may also spell out "latest_per_key(attribute)", which the broker validates
 
 LIFETIME_CHECK_S = 0.5
 """How often a subscription whose lifetime is over checks whether a lost connection has kept it from ending."""
 
 Initial = Literal["none", "valid"]
 """Whether a new subscription first receives the retained ("valid") publications that match it."""
-Policy = str
-"""A slow-consumer policy: "block", "drop_oldest", "drop_newest", "disconnect" or "latest_per_key(attribute)".
-
-The function `latest_per_key` builds the last form for any attribute name. The broker validates the policy.
-"""
 
 
 class Stream(abc.ABC):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cluster.client.channel import Channel, copy_error
 from cluster.client.core.attributes import Value
@@ -68,7 +68,7 @@ class SubscribingClient:
         up. Losses are counted in `dropped` and `disconnections`. If several subscriptions match, the policy that comes
         last in this list applies:
 
-            "latest_per_key(attribute)"  queue only the newest per value of the attribute, then drop the oldest
+            latest_per_key("attribute")  queue only the newest per value of the attribute, then drop the oldest
             "drop_oldest"                drop the oldest queued notification
             "drop_newest"                drop the arriving notification
             "block"                      slow down the publishers
@@ -109,7 +109,7 @@ class SubscribingClient:
             filter: The filter as text, in JSON form, or as an `F` expression. The default matches every reading. In
                 text, `$name` refers to a value set by `set_context`.
             policy: The slow-consumer policy. Durable sessions support only "block" and "drop_oldest".
-            initial: "valid" first delivers the matching retained publications (see `valid_for` in `publish`), in each
+            initial: "valid" first delivers the matching retained messages (see `valid_for` in `publish`), in each
                 publisher's order and with `Notification.initial` set. After a reconnect, those that the subscription
                 has not yet received are delivered.
             wakes: Whether the subscription wakes sleeping sources (see `advertise`). With False, as for a logger, it
@@ -164,7 +164,7 @@ class SubscribingClient:
         """Atomically set `$name` variables for all of this client's filters: `set_context(lat=40.4, limit=50)`.
 
         The new values apply to every publication that is published after `set_context` returns. A subscription with
-        `initial="valid"` also receives the retained publications that now match. A comparison with an unset name never
+        `initial="valid"` also receives the retained messages that now match. A comparison with an unset name never
         matches. If the call is cancelled, the change may still take effect; `context` shows the result.
 
         Args:
@@ -198,7 +198,7 @@ class SubscribingClient:
         if held is None:
             raise RefusedError(f"subscription {id} is not among those that were left behind", code="not_held")
         filter, policy = held
-        subscription = Subscription(self._channel, self._streams, policy.removesuffix(PASSIVE))
+        subscription = Subscription(self._channel, self._streams, cast(Policy, policy.removesuffix(PASSIVE)))
         subscription._filters = [filter]
         subscription._numbers = (id,)
         self._streams[subscription._inbox] = subscription
@@ -240,7 +240,7 @@ class SubscribingClient:
         Args:
             filters: The filters, each as in `subscribe`.
             policy: As in `subscribe`.
-            initial: As in `subscribe`. A retained publication is delivered once for each subscription that it matches.
+            initial: As in `subscribe`. A retained message is delivered once for each subscription that it matches.
             wakes: As in `subscribe`.
 
         Raises:
@@ -277,7 +277,7 @@ class SubscribingClient:
         self,
         stream: Subscription | SubscriptionGroup,
         filters: list[str],
-        policy: Policy,
+        policy: str,
         initial: Initial,
         wakes: bool,
     ) -> None:

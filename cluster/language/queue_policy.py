@@ -17,7 +17,7 @@ the SDK delivers only one of them.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NewType
 
 from cluster.errors import FilterError, PolicyError
 from cluster.language.lexer import KEYWORDS, tokens_of
@@ -31,6 +31,7 @@ LATEST_PER_KEY: Final = "latest_per_key"
 DISCONNECT: Final = "disconnect"
 
 SPELLINGS = (BLOCK, DROP_OLDEST, DROP_NEWEST, f"{LATEST_PER_KEY}(attribute)", DISCONNECT)
+LatestPerKey = NewType("LatestPerKey", str)
 
 
 class Policy(NamedTuple):
@@ -48,9 +49,9 @@ class Policy(NamedTuple):
 _PLAIN = {name: Policy(name) for name in (BLOCK, DROP_OLDEST, DROP_NEWEST, DISCONNECT)}
 
 
-def latest_per_key(attribute: str) -> str:
+def latest_per_key(attribute: str) -> LatestPerKey:
     """Return the policy that keeps the newest notification for each value of the attribute, as text."""
-    return Policy(LATEST_PER_KEY, attribute).text
+    return LatestPerKey(Policy(LATEST_PER_KEY, attribute).text)
 
 
 def policy_of(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Policy:

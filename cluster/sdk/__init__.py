@@ -7,6 +7,7 @@
             print(notification.attributes)
 
 Programs without an event loop use `connect_sync`. This package, `cluster/sdk/`, is installed as `kittiwake`.
+Its modules `testing`, `spark`, `output` and `readings` need extras, so `import kittiwake` does not load them.
 """
 
 from __future__ import annotations
@@ -15,37 +16,11 @@ from importlib.util import find_spec
 from pathlib import Path
 
 try:
-    from cluster.client import (
-        Acknowledge,
-        BlockingClient,
-        BlockingSource,
-        BlockingStream,
-        BlockingSubscription,
-        BlockingSubscriptionGroup,
-        Client,
-        Connector,
-        DefinedCondition,
-        FilePath,
-        Interest,
-        Limits,
-        Notification,
-        Notifications,
-        Origin,
-        Password,
-        Policy,
-        Source,
-        Sources,
-        Stream,
-        Subscription,
-        SubscriptionGroup,
-        Value,
-        connect,
-        connect_sync,
-        latest_per_key,
-    )
+    from cluster.client import *
     from cluster.client.client import Leftover
     from cluster.client.streams import Initial
     from cluster.errors import (
+        CodecError,
         ConfigError,
         ConnectionLostError,
         FilterError,
@@ -54,6 +29,7 @@ try:
         PolicyError,
         RefusedError,
         RejectedError,
+        SessionError,
     )
     from cluster.helpers.duration import Duration
     from cluster.interest.cards import SourceCard
@@ -80,6 +56,7 @@ __all__ = [
     "BlockingSubscription",
     "BlockingSubscriptionGroup",
     "Client",
+    "CodecError",
     "ConfigError",
     "ConnectionLostError",
     "Connector",
@@ -109,6 +86,7 @@ __all__ = [
     "PolicyError",
     "RefusedError",
     "RejectedError",
+    "SessionError",
     "Source",
     "SourceCard",
     "SourceChange",

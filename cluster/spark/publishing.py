@@ -10,8 +10,6 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Iterable, Iterator
-from datetime import UTC, date, datetime
-from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
@@ -49,17 +47,11 @@ def instance_of(name: str, batch: str) -> int:
 
 
 def publications(rows: Iterable[pa.RecordBatch], name: str) -> Iterator[dict[str, Any]]:
-    """Yield the rows as marked results. A timestamp becomes Unix seconds, a date text, and NaN or an infinity null."""
+    """Yield the rows as marked results. NaN and the infinities, which the SDK rejects, become null."""
     for batch in rows:
         for row in batch.to_pylist():
             yield {column: _attribute(value) for column, value in row.items()} | {DERIVED_ATTRIBUTE: name}
 
 
 def _attribute(value: object) -> object:
-    if isinstance(value, datetime):
-        return value.replace(tzinfo=value.tzinfo or UTC).timestamp()
-    if isinstance(value, date):
-        return value.isoformat()
-    if isinstance(value, Decimal):
-        return int(value) if value.as_tuple().exponent == 0 else float(value)
     return None if isinstance(value, float) and not math.isfinite(value) else value

@@ -91,7 +91,7 @@ def register(spark: SparkSession) -> SparkSession:
     if not has_source(spark):
         raise SparkError(
             f"streams and the `kittiwake` data source need Spark 4.2 or later, and this is Spark {spark.version} with "
-            f"pyspark {pyspark.__version__}; `cluster.spark.read` and `kittiwake pipeline` work from Spark 3.5"
+            f"pyspark {pyspark.__version__}; `kittiwake.spark.read` and `kittiwake pipeline` work from Spark 3.5"
         )
     if spark not in _registered:  # Spark warns about every repetition
         from cluster.spark.source import MatchedOutput

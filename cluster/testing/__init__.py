@@ -11,10 +11,6 @@ Files:
 
 from __future__ import annotations
 
-from cluster.testing.local_cluster import (
-    LocalCluster,
-)
+from cluster.testing.local_cluster import LocalCluster
 
-__all__ = [
-    "LocalCluster",
-]
+__all__ = ["LocalCluster"]

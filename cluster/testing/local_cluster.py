@@ -126,7 +126,7 @@ class LocalCluster:
         self._assembly.roles.clear()
 
     def connect(self, client_id: str | None = None, *, connection_point: int = 0, **options: Any) -> Client:
-        """Return a client of this cluster. Takes the same options as `cluster.connect`.
+        """Return a client of this cluster. Takes the same options as `kittiwake.connect`.
 
         Args:
             connection_point: The index of the connection point, from 0. If it is removed, the client uses the first

@@ -12,14 +12,14 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
     SetContext                       ->                             set the `$names` used in subscriptions
                                      <-   Done | Refused
                                      <-   Notify                    a batch of notifications
-                                     <-   NotifyValid               retained publications for a new subscription
+                                     <-   NotifyValid               retained messages for a new subscription
                                      <-   NotifyPast                notifications for a subscription with `since`
                                      <-   Skipped                   a rule could not use some readings
     Consumed(count)                  ->                             cumulative; grants delivery credit
     Settle                           ->                             durable sessions: acknowledge single notifications
                                      <-   Ping                      an unresponsive client is disconnected
     Pong                             ->
-    Unpublish                        ->                             withdraw a retained publication
+    Unpublish                        ->                             withdraw a retained message
                                      <-   Done
     CheckFit                         ->                             check a subscription against recent publications
                                      <-   FitChecked
@@ -72,7 +72,7 @@ REASON_BYTES = 256
 """Maximum size of the reason for which a client rejects a notification."""
 
 KEY_BYTES = 1024
-"""Maximum size of a replacing key, which identifies the retained publication that a new one replaces."""
+"""Maximum size of a replacing key, which identifies the retained message that a new one replaces."""
 
 SHARED_POLICY = "shared("
 """Prefix of a shared subscription's `Subscribe.policy`, which has the form `shared(GROUP)`."""
@@ -86,7 +86,7 @@ PASSIVE = " wakes=false"
 LEASE_MS_MAX = 86_400_000
 
 REDELIVERED, GIVEN = 1, 2
-"""Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained publication."""
+"""Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained message."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=False):
@@ -204,7 +204,7 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     keys: list[str] = []
     """The key under which each publication is retained ("" for none), or an empty list if none has one.
 
-    A publication replaces the retained publication with the same key, from any publisher. Requires `valid_for_ms` and
+    A publication replaces the retained message with the same key, from any publisher. Requires `valid_for_ms` and
     `Welcome.replaces`.
     """
 
@@ -257,7 +257,7 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     backticks if it is not an identifier.
     """
     initial: str = INITIAL_NONE
-    """"valid" first delivers the matching retained publications, as NotifyValid.
+    """"valid" first delivers the matching retained messages, as NotifyValid.
 
     Must be "none" for an open subscription and in a durable session.
     """
@@ -354,7 +354,7 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
-    """Withdraw a retained publication of this client id. After the Done reply, no new subscription receives it.
+    """Withdraw a retained message of this client id. After the Done reply, no new subscription receives it.
 
     Naming an unknown publication is not an error. A later retransmission of the withdrawn publication is matched but
     not retained.
@@ -581,7 +581,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     client_id: str = ""
     """The effective client id if it differs from the one in Hello, otherwise ""."""
     replaces: bool = False
-    """Whether a retained publication can have a key, and so replace the earlier one with that key."""
+    """Whether a retained message can have a key, and so replace the earlier one with that key."""
     context: dict[str, bool | int | float | str] | None = None
     """The session's values for the `$name` variables in filters, or None if the broker does not support them."""
     successor: int | None = None
@@ -605,7 +605,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     positions: tuple[int, int] | None = None
     """Durable sessions only: the position up to which nothing is queued, and the highest that may have been sent."""
     lineage: str = ""
-    """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
+    """Changes when the cluster keeps its id but loses retained messages, as in a restore from a backup."""
     receives: str = "all"
     """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive."""
     revises: bool = False
@@ -830,12 +830,12 @@ class Held(Frame, frozen=True, array_like=True, tag=74, gc=False):
 
 
 class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
-    """A batch of retained publications that match the new subscription `number`, laid out like the Notify frame.
+    """A batch of retained messages that match the new subscription `number`, laid out like the Notify frame.
 
     NotifyValid frames follow the subscription's Done frame and precede the subscription's first Notify frame. The
-    retained publications arrive in each publisher instance's order, and count towards the total in the Consumed frame.
+    retained messages arrive in each publisher instance's order, and count towards the total in the Consumed frame.
     NotifyValid frames for different subscriptions may interleave. After SetContext, the broker may send further
-    retained publications that match the new context values.
+    retained messages that match the new context values.
     """
 
     number: int
@@ -957,7 +957,7 @@ class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):
     publications: int
     """The number of recent publications examined."""
     misfits: list[tuple[str, int, int, list[str], list[str], str]]
-    """The predicates that cannot be true, each as the fields of `cluster.language.Misfit`.
+    """The predicates that cannot be true, each as the fields of `kittiwake.Misfit`.
 
     (attribute, publications examined, publications with the attribute, types seen, types required, similar name or "")
     """

@@ -4,9 +4,8 @@ A publication is a flat map from names to bool, int64, uint64, finite float, str
 rejected:
 
     nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
-    subclasses          of int, float and str (enumerations, numpy.float64, ...) become the plain value
-    numpy scalars       become their `item()`, without importing numpy
-    anything else       lists, bytes, dates and decimals are rejected, because a guessed conversion could match wrongly
+    lists, tuples       named as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
+    other values        converted by `_plain_value`, or rejected
 
 A dict of plain values with previously seen names takes a fast path of about 1 µs for six attributes. Everything else
 takes a slow path that produces the same bytes or a precise error.
@@ -14,19 +13,19 @@ takes a slow path that produces the same bytes or a precise error.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 
 from cluster.errors import RejectedError
+from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
 Value = bool | int | float | str | None
 
-NAME_BYTES = 256
-INT_MIN = -(2**63)
-INT_END = 2**64
-_NESTING = 16
+_PLAIN_TYPES = frozenset({bool, int, float, str, type(None)})
 _KNOWN_NAMES = 4096
 _COUNTED_EXCESS = 4096
 """How many attributes beyond the limit are validated, only to report their number."""
@@ -48,6 +47,8 @@ class AttributePacker:
         self._encode = msgspec.msgpack.Encoder().encode
         # A cache of names that passed validation, cleared when it exceeds _KNOWN_NAMES.
         self._known: set[object] = set()
+        self._has_list = False
+        """Whether `_flatten` has found a list in the current publication."""
 
     def pack(self, attributes: Mapping[str, Any]) -> bytes:
         """Encode a publication's attributes as msgpack.
@@ -81,7 +82,7 @@ class AttributePacker:
                 if not value.isascii() and not 0 <= _utf8_bytes(value, string_bytes) <= string_bytes:
                     return False
             elif kind is int:
-                if not INT_MIN <= value < INT_END:
+                if not INTEGER_LOWEST <= value < INTEGER_END:
                     return False
             elif kind is not bool and value is not None:
                 return False
@@ -91,25 +92,47 @@ class AttributePacker:
         if not isinstance(attributes, Mapping):
             raise RejectedError(f"a publication is a mapping of names to values, not a {_kind(attributes)}")
         flat: dict[str, Value] = {}
-        self._flatten(attributes, "", 0, flat)
+        self._has_list = False
+        document = self._flatten(attributes.items(), "", 0, flat)
         if len(flat) > self.limits.attributes:
             raise RejectedError(f"the publication has {len(flat)} attributes, the limit is {self.limits.attributes}")
+        if self._has_list:
+            flat = self._as_payload(document) | flat
         if len(self._known) + len(flat) > _KNOWN_NAMES:
             self._known.clear()
         self._known.update(flat)
         return flat
 
-    def _flatten(self, attributes: Mapping[Any, Any], prefix: str, depth: int, flat: dict[str, Value]) -> None:
-        if depth > _NESTING:
-            raise RejectedError(f"attribute {_shown(prefix)} is nested more than {_NESTING} deep, which is the limit")
-        for key, value in attributes.items():
+    def _as_payload(self, document: dict[str, Any]) -> dict[str, Value]:
+        """Return the attributes of the same MQTT payload, in which `[{"name": "t", "value": 1}]` also yields a `t`."""
+        limit = self.limits.attributes
+        # `flattened` reserves two attributes for an MQTT message's topic and payload.
+        collector = flattened(document, limit + 2 - ("topic" in document), self.limits.string_bytes)
+        if collector.cut:
+            raise RejectedError(f"the publication's lists exceed the limit of {limit} attributes or {LIST_BYTES} bytes")
+        return collector.found
+
+    def _flatten(
+        self, members: Iterable[tuple[Any, Any]], prefix: str, depth: int, flat: dict[str, Value]
+    ) -> dict[str, Any]:
+        """Validate the members and add them to `flat`. Return them still nested, with only the types of JSON."""
+        if depth > NESTING:
+            raise RejectedError(f"attribute {_shown(prefix)} is nested more than {NESTING} deep, which is the limit")
+        document: dict[str, Any] = {}
+        for key, value in members:
             if not isinstance(key, str):
                 raise RejectedError(f"attribute name {_shown(key)} is a {_kind(key)}; names are strings")
-            name = prefix + str.__str__(key)
-            if isinstance(value, Mapping):
+            key = str.__str__(key)
+            name = prefix + key
+            if type(value) not in _PLAIN_TYPES and isinstance(value, (Mapping, list, tuple)):
                 if value and len(name) > NAME_BYTES:  # each member would copy it
                     _check_name(name)
-                self._flatten(value, name + ".", depth + 1, flat)
+                if isinstance(value, Mapping):
+                    document[key] = self._flatten(value.items(), name + ".", depth + 1, flat)
+                else:
+                    self._has_list = True
+                    elements = ((str(index), element) for index, element in enumerate(value))
+                    document[key] = list(self._flatten(elements, name + ".", depth + 1, flat).values())
                 continue
             if len(flat) > self.limits.attributes + _COUNTED_EXCESS:
                 raise RejectedError(
@@ -118,14 +141,15 @@ class AttributePacker:
             if name in flat:
                 raise RejectedError(f"attribute {_shown(name)} is given twice, once of them by nesting")
             _check_name(name)
-            flat[name] = self._value(name, value)
+            flat[name] = document[key] = self._value(name, value)
+        return document
 
     def _value(self, name: str, value: Any) -> Value:
         value = _plain_value(value)
         if value is None or type(value) is bool:
             return value
         if type(value) is int:
-            if not INT_MIN <= value < INT_END:
+            if not INTEGER_LOWEST <= value < INTEGER_END:
                 raise RejectedError(
                     f"attribute {_shown(name)} is {_shown(value)}, integers go from -2**63 to 2**64 - 1"
                 )
@@ -143,14 +167,14 @@ class AttributePacker:
                 raise RejectedError(f"attribute {_shown(name)} is not valid UTF-8: it holds a lone surrogate")
             return value
         raise RejectedError(
-            f"attribute {_shown(name)} is a {_kind(value)}; values are bool, int, float, str, None "
-            "or a mapping of these"
+            f"attribute {_shown(name)} is a {_kind(value)}; values are bool, int, float, str, None, datetime, date, "
+            "Decimal, or a mapping or list of these"
         )
 
 
 def _plain_value(value: Any) -> Any:
-    """Convert subclasses of int, float and str, and numpy scalars, to plain values. Return others unchanged."""
-    if value is None or type(value) in (bool, int, float, str):
+    """Convert subclasses of int, float and str, times, decimals and numpy scalars. Return other values unchanged."""
+    if type(value) in _PLAIN_TYPES:
         return value
     if isinstance(value, int):
         return int.__int__(value)
@@ -158,10 +182,17 @@ def _plain_value(value: Any) -> Any:
         return float.__float__(value)
     if isinstance(value, str):
         return str.__str__(value)
+    if isinstance(value, datetime):
+        is_missing = value != value  # pandas.NaT
+        return None if is_missing else value.replace(tzinfo=value.tzinfo or UTC).timestamp()
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, Decimal):
+        return int(value) if value.as_tuple().exponent == 0 else float("nan" if value.is_nan() else value)
     item = getattr(value, "item", None)
     if callable(item) and getattr(value, "shape", None) == ():
         plain = item()
-        return plain if plain is None or type(plain) in (bool, int, float, str) else value
+        return plain if type(plain) in _PLAIN_TYPES else value
     return value
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import struct
+from typing import Any
 
 import msgspec
 
@@ -53,14 +54,14 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     initial: bool = False
     """Whether this notification reports existing state rather than a live event.
 
-    This is true for retained publications and for replies to `Subscription.current`.
+    This is true for retained messages and for replies to `Subscription.current`.
     """
 
     _facts: Facts | None = None
     _content: Content | None = None
 
     @property
-    def attributes(self) -> dict[str, Value]:
+    def attributes(self) -> dict[str, Any]:
         """The publication's attributes. The dict is cached and shared between streams, so do not modify it.
 
         Raises:

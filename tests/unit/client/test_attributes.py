@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import decimal
 import enum
 import random
 import types
-from datetime import datetime
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -16,6 +16,7 @@ import pytest
 from cluster.client.address import parse_url
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.errors import ConfigError, RejectedError
+from cluster.payloads.flattening import flattened
 
 
 def packed(attributes: Any, limits: Limits | None = None) -> Any:
@@ -95,6 +96,34 @@ def test_subclasses_and_numpy_become_plain() -> None:
     assert found["bool"] is True
 
 
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (datetime(2025, 6, 1, microsecond=500_000, tzinfo=UTC), 1_748_736_000.5),
+        (datetime.fromisoformat("2025-06-01T02:00+02:00"), 1_748_736_000.0),
+        (datetime(2025, 6, 1), 1_748_736_000.0),
+        (date(2025, 6, 1), "2025-06-01"),
+        (Decimal("20.10"), 20.1),
+        (Decimal(2**63 + 1), 2**63 + 1),
+    ],
+)
+def test_times_and_decimals_are_converted_also_in_lists(value: Any, expected: Any) -> None:
+    assert packed({"a": value, "b": (value,)}) == {"a": expected, "b.0": expected}
+
+
+@pytest.mark.parametrize(
+    "reading",
+    [
+        {"power": [20, 0], "none": [], "topic": "a/b", "deep": {"grid": [[1, None], [{"x": True}]]}},
+        {"m": [{"name": "t", "value": "1.5"}, {"name": "t", "value": 2}, {"key": "at", "value": [1, 2]}]},
+        {"sensordatavalues": [{"value_type": "P1", "value": "7.5"}]},
+    ],
+)
+def test_lists_get_the_attributes_of_the_same_payload(reading: Any) -> None:
+    expected = flattened(reading).found
+    assert packed(reading) == packed(reading, Limits(attributes=len(expected))) == expected
+
+
 LIMITS = Limits(attributes=3, string_bytes=10, publication_bytes=100)
 
 
@@ -110,10 +139,14 @@ LIMITS = Limits(attributes=3, string_bytes=10, publication_bytes=100)
         ({"a": "x" * 11}, "'a' takes 11 bytes, the limit is 10"),
         ({"a": "é" * 6}, "'a' takes 12 bytes, the limit is 10"),
         ({"a": "\ud800"}, "'a' is not valid UTF-8"),
-        ({"a": [1, 2]}, "'a' is a list; values are"),
+        ({"a": {1, 2}}, "'a' is a set; values are"),
+        ({"a": [1, b"x"]}, "'a.1' is a bytes"),
+        ({"a": [1, 2, 3, 4]}, "4 attributes, the limit is 3"),
+        ({"a": [{"name": "t", "value": 1}], "b": 1}, "lists exceed the limit of 3 attributes"),
+        ({"a": [1], "a.0": 2}, "'a.0' is given twice"),
         ({"a": b"x"}, "'a' is a bytes"),
-        ({"a": datetime(2017, 1, 1)}, "'a' is a datetime"),
-        ({"a": decimal.Decimal(1)}, "'a' is a Decimal"),
+        ({"a": Decimal("sNaN")}, "'a' is nan"),
+        ({"a": Decimal("1e999")}, "'a' is inf"),
         ({"a": 1j}, "'a' is a complex"),
         ({"a": np.array([1])}, "'a' is a ndarray"),
         ({"a": np.longdouble(1)}, "'a' is a longdouble"),
@@ -140,7 +173,7 @@ def test_refusals_name_the_attribute_and_the_limit(attributes: Any, says: str) -
 
 @pytest.mark.parametrize(
     "value",
-    [float("nan"), float("inf"), 2**64, -(2**63) - 1, "x" * 11, "é" * 6, "\ud800", [1], b"x", 1j, decimal.Decimal(1)],
+    [float("nan"), float("inf"), 2**64, -(2**63) - 1, "x" * 11, "é" * 6, "\ud800", {1}, b"x", 1j, Decimal("inf")],
 )
 def test_a_known_name_opens_no_short_cut(value: Any) -> None:
     packer = AttributePacker(LIMITS)

@@ -1,14 +1,17 @@
 """The `kittiwake` module exports everything that applications need."""
 
 import inspect
+import pkgutil
 import re
 import subprocess
 import sys
 
 import kittiwake
+import pytest
 
 import cluster
 import cluster.client
+from tests.support.manual import ROOT
 
 
 def run(code, directory):
@@ -23,6 +26,7 @@ def test_it_has_all_that_the_packages_behind_it_offer():
 def test_what_its_functions_take_and_return_can_be_named():
     others = {"Any", "AsyncIterable", "Iterable", "Literal", "Mapping", "None", "Random"}
     others |= {"Unpack", "AnyRuleKeywords"}  # types of keyword arguments, which callers never instantiate
+    others |= {"LatestPerKey"}  # callers name it as `Policy`
     missing = set()
     for name in kittiwake.__all__:
         offered = getattr(kittiwake, name)
@@ -46,3 +50,70 @@ def test_a_file_that_hides_its_package_is_named(tmp_path):
 def test_it_needs_neither_ray_nor_numpy(tmp_path):
     done = run("import sys, kittiwake; print([n for n in ('ray', 'numpy', 'yaml') if n in sys.modules])", tmp_path)
     assert done.stdout == "[]\n"
+
+
+def test_python_runs_it_as_the_command(tmp_path):
+    done = subprocess.run([sys.executable, "-m", "kittiwake", "publish"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 2
+    assert "Did you mean `kittiwake pub`?" in done.stderr
+
+
+def test_the_manual_teaches_only_its_names():
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    for_users = [page for page in pages if page.parent.name != "internals" and page.name != "changelog.md"]
+    text = "\n".join(page.read_text(encoding="utf-8") for page in for_users)
+    internal = "(?:cluster|actors|autoscaler)"
+    assert re.findall(rf"from {internal}\S* import|(?:import|-m) {internal}\b|`{internal}\.\w+\.\w+[`(]", text) == []
+    taught = re.findall(r"kittiwake\.(?:testing|spark|output|readings)\.\w+", text)
+    for module, names in re.findall(r"from (kittiwake\S*) import (\w+(?:, \w+)*)", text):
+        taught += [f"{module}.{name}" for name in names.split(", ")]
+    assert {"kittiwake.testing.LocalCluster", "kittiwake.spark.read"} <= set(taught)
+    for name in taught:
+        assert pkgutil.resolve_name(name) is not None
+
+
+PROGRAM = """\
+import asyncio
+from datetime import UTC, datetime
+from decimal import Decimal
+
+from kittiwake import BlockingClient, F, Policy, latest_per_key
+from kittiwake.testing import LocalCluster
+
+
+def watch(client: BlockingClient, policy: Policy = "drop_newest") -> None:
+    for alarm in client.subscribe("t is number", when="t > 1", per="station", policy=policy):
+        print(alarm.attributes["station"].upper())
+    client.subscribe_many(["t > 1"], policy="drop_oldest")
+
+
+async def main() -> None:
+    async with LocalCluster() as cluster, cluster.connect("lab") as client:
+        await client.subscribe("t < 0", policy=latest_per_key("station"))
+        warm = await client.subscribe((F.t > 1) & F.t.between(0, 9), policy="drop_oldest")
+        reading = {"t": Decimal("1.5"), "time": datetime(2025, 6, 1, tzinfo=UTC), "power": [20, 0]}
+        await client.publish(reading)
+        await client.publish_many([reading])
+        for _ in range(2):
+            notification = await anext(warm)
+            if notification.attributes["t"] > 1:
+                print(notification.attributes)
+
+
+asyncio.run(main())
+"""
+
+
+def test_an_ordinary_program_runs(tmp_path):
+    done = run(PROGRAM, tmp_path)
+    assert done.stdout == "{'t': 1.5, 'time': 1748736000.0, 'power.0': 20, 'power.1': 0}\n" * 2, done.stderr
+
+
+@pytest.mark.slow
+def test_an_ordinary_program_passes_strict_mypy_and_a_misspelt_policy_does_not(tmp_path):
+    (tmp_path / "right.py").write_text(PROGRAM)
+    (tmp_path / "wrong.py").write_text(PROGRAM.replace("drop_oldest", "drop_oldst"))
+    command = [sys.executable, "-m", "mypy", "--strict", "right.py", "wrong.py"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    misspelt = {f"wrong.py:{at}" for at, line in enumerate(PROGRAM.splitlines(), 1) if "drop_oldest" in line}
+    assert set(re.findall(r"(\S+): error", done.stdout)) == misspelt, done.stdout + done.stderr

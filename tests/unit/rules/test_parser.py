@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import datetime
+import inspect
+import re
 import typing
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +12,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from cluster.client import signatures
 from cluster.client.signatures import SubscribeMethod
 from cluster.errors import FilterError
 from cluster.language import F
@@ -216,8 +219,9 @@ def test_editors_know_what_goes_together(rule: str) -> None:
     assert set(known.__annotations__) == {rule, *OPTIONS[rule], *common}
     # A protocol has no implementation to pass, and the overloads are registered by name.
     method = SimpleNamespace(__module__=SubscribeMethod.__module__, __qualname__="SubscribeMethod.__call__")
-    accepted = [one.__annotations__.get("rule") for one in typing.get_overloads(method)]
-    assert accepted.count(f"Unpack[keywords.{name}]") == 1
+    accepted = [one.__annotations__["options"] for one in typing.get_overloads(method)]
+    (options,) = re.findall(rf"class (\w+)\(_Delivery, keywords.{name}\)", inspect.getsource(signatures))
+    assert accepted.count(f"Unpack[{options}]") == 1
 
 
 @pytest.mark.parametrize(

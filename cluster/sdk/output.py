@@ -1,0 +1,7 @@
+"""Reads the matched output without Spark. Requires PyArrow."""
+
+from cluster.output.errors import OffsetsGoneError
+from cluster.output.payloads import original_payload
+from cluster.output.reader import open_log
+
+__all__ = ["OffsetsGoneError", "open_log", "original_payload"]

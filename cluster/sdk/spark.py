@@ -1,0 +1,6 @@
+"""Reads the matched output and the pipeline's tables with Apache Spark. Requires the `analytics` extra."""
+
+from cluster.errors import SparkError
+from cluster.spark import find_java, flag, follow, number, read, read_table, register, session, text
+
+__all__ = ["SparkError", "find_java", "flag", "follow", "number", "read", "read_table", "register", "session", "text"]
