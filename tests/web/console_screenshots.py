@@ -10,6 +10,7 @@ import io
 import itertools
 import math
 import os
+import random
 import signal
 import sys
 import tempfile
@@ -26,11 +27,13 @@ from actors.web.site import Site
 from cluster import connect
 from cluster.config import config_from
 from cluster.readings import CityGenerator
+from tests.support.sinks import Receiver
 from tests.support.sinks import publish as publish_to
 from tests.support.web.browser import accessibility_findings, chromium, opened, served
+from tests.web.console_site import fleet_console_of
 from tests.web.fleet_site import WARM, truck
 from tests.web.screenshots import FOLDER as MANUAL
-from tests.web.support import BOSS, fleet_with_a_past
+from tests.web.support import BOSS, fleet_with_a_past, store
 
 POLICY = """\
 apiVersion: kittiwake/v1
@@ -121,8 +124,8 @@ async def screens(page):
     yield "size"
 
 
-async def save(page, path):
-    picture = Image.open(io.BytesIO(await page.screenshot(full_page=True)))
+async def save(page, path, full_page=True):
+    picture = Image.open(io.BytesIO(await page.screenshot(full_page=full_page)))
     await asyncio.to_thread(picture.save, path.with_suffix(".webp"), lossless=True)
 
 
@@ -152,9 +155,33 @@ async def save_health(folder):
             await save(page, folder / "console-health")
 
 
+async def save_device(folder):
+    """Photograph the page of a truck whose cooling has failed, for the README."""
+    noise, readings = random.Random(1), []
+    for age_min in range(0, 24 * 60, 5):
+        temp = 4.5 + 0.6 * math.sin(age_min / 25) + noise.gauss(0, 0.1) + max(0, 3.9 - age_min / 15)
+        readings.append((60 * age_min, {"truck": "truck-7", "customer": "acme", "temp": round(temp, 1)}))
+    with tempfile.TemporaryDirectory() as data:
+        store(Path(data), readings)
+        sections = {"conditions": {"warm": WARM}, "output": {"path": "output", "all": True}}
+        async with (
+            Receiver() as hook,
+            fleet_console_of(Path(data), hook, "exists condition", **sections) as console,
+            chromium() as browser,
+            opened(browser, f"{console.url}/cluster#{console.key}", height=880) as page,
+        ):
+            await publish_to(console.cluster, [readings[0][1]], **BOSS)
+            await page.get_by_role("navigation").get_by_text("Devices").click()
+            await page.get_by_role("link", name="truck-7").click()
+            await expect(page.locator("canvas").first).to_be_visible()
+            await expect(page.get_by_role("main")).to_contain_text("1 active alarm")
+            await save(page, folder / "console-device", full_page=False)
+
+
 async def main(folder):
     (folder or MANUAL).mkdir(exist_ok=True)
     await save_health(folder or MANUAL)
+    await save_device(folder or MANUAL)
     with tempfile.TemporaryDirectory() as data:
         async with busy_cluster(Path(data)) as (broker, url), chromium() as browser, opened(browser, url) as page:
             async for name in screens(page):
