@@ -80,8 +80,8 @@ RAY_IS_GONE = (
 @click.option(
     "--fresh",
     is_flag=True,
-    help="Discard the state of an earlier cluster in the data directory, including durable sessions and valid "
-    "publications. Matched output, dead letters and recorded signals are kept.",
+    help="Discard the state of an earlier cluster in the data directory, including durable sessions and retained "
+    "messages. Matched output, dead letters and recorded signals are kept.",
 )
 @click.option(
     "--detach",

@@ -5,7 +5,7 @@
     publications    the data path and its acknowledgements
     subscriptions   subscription changes and their confirmations
     relay           the envelope for the next four, which travel between connection points
-    retained        queries for retained publications
+    retained        queries for retained messages
     forwarded       frames of a client whose durable session is at another connection point
     broker_metrics  per-connection-point statistics for MQTT's $SYS topics
     handover        migration of durable sessions and rule state

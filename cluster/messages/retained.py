@@ -1,4 +1,4 @@
-"""Queries and replies between connection points about retained publications, which have a time to live.
+"""Queries and replies between connection points about retained messages, which have a time to live.
 
 The field `query` is an id that the reply echoes. A query is repeated under a new id after a recovery or view change.
 """

@@ -376,7 +376,7 @@ class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
     The notifications of a paused subscription stay on disk within the session's quota, and neither use credit nor block
     others. Delivery resumes when a later SetAside omits the subscription, or another instance of the client connects.
     The request is refused with the code `serving` while one of the subscriptions is still receiving retained
-    publications.
+    messages.
     """
 
     request: int

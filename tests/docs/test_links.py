@@ -87,7 +87,7 @@ def test_the_source_cites_only_pages_that_exist():
         f"{path.relative_to(ROOT)}: {link}"
         for path in [ROOT / "pyproject.toml", *source_files(*FOLDERS)]
         for link in re.findall(r"\b(?:docs/[\w/-]+\.md(?:#[\w-]+)?|[\w/]+/README\.md)", path.read_text("utf-8"))
-        if not resolves(link, ROOT)
+        if not (resolves(link, ROOT) or resolves(link, DOCS))
     ]
     assert broken == []
 

@@ -1,4 +1,4 @@
-"""Delivers the retained publications to new subscriptions that request them.
+"""Delivers the retained messages to new subscriptions that request them.
 
 The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
 session they go into its queue, which preserves that order even while the client is offline.

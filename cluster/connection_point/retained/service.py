@@ -1,4 +1,4 @@
-"""Sends and answers the requests about retained publications between connection points.
+"""Sends and answers the requests about retained messages between connection points.
 
     FindRetained      Return one page of the publications that match a new subscription's filter (`searches.py`).
     RetainedSearches  Several FindRetained requests and replies, which one round has produced for the same peer.

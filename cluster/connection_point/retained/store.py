@@ -1,4 +1,4 @@
-"""Stores the retained publications that were published through one connection point.
+"""Stores the retained messages that were published through one connection point.
 
 A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
 matchers reject it. Searches (`search.py`) return pages in that order. Each request carries its start key, so the store

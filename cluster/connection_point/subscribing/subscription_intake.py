@@ -367,7 +367,7 @@ class SubscriptionIntake:
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:
     """Raise RefusedError if `initial` is unknown, or if an update of an open subscription requests retained
-    publications.
+    messages.
 
     A durable session may repeat the request, because the reply can be lost. It still receives them only once.
     """
