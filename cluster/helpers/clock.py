@@ -23,9 +23,7 @@ class SteadyClock:
         """The system clock's offset from this clock, and how long that offset has persisted."""
 
     def read(self, shown_s: float, passed_s: float) -> float:
-        """Return the Unix time, given the system clock's value `shown_s` and the seconds elapsed since the last
-        call.
-        """
+        """Return the Unix time, given the system clock's value `shown_s` and the seconds since the last call."""
         self._now_s += passed_s
         off_s = shown_s - self._now_s
         same = abs(off_s - self._off_s) <= SLACK_S

@@ -65,7 +65,7 @@ _OUTAGES: Final = {
 _LIMITS: Final = MqttSettings()
 
 
-def _words(reason: Reason, properties: Properties = NO_PROPERTIES) -> str:
+def _text(reason: Reason, properties: Properties = NO_PROPERTIES) -> str:
     text = reason.name.lower().replace("_", " ")
     return f"{text}: {properties.reason_string!r}" if properties.reason_string else text
 
@@ -97,7 +97,7 @@ class _MqttEnd(End):
             if isinstance(packet, BrokenStream):
                 self.closing = f"the broker has sent invalid MQTT: {packet.text}"
             elif isinstance(packet, DisconnectPacket):
-                self.closing = f"the broker has disconnected: {_words(packet.reason, packet.properties)}"
+                self.closing = f"the broker has disconnected: {_text(packet.reason, packet.properties)}"
                 self.is_outage = packet.reason in _OUTAGES
             elif self.is_open:
                 self._handle(packet, uptime_us)
@@ -106,7 +106,7 @@ class _MqttEnd(End):
             elif packet.reason != Reason.SUCCESS:
                 is_old = packet.reason == Reason.UNSUPPORTED_PROTOCOL_VERSION
                 hint = "; try --mqtt-version 3.1.1" if is_old and self._version == 5 else ""
-                self.closing = f"the login is refused: {_words(packet.reason, packet.properties)}{hint}"
+                self.closing = f"the login is refused: {_text(packet.reason, packet.properties)}{hint}"
             else:
                 self.is_open, self._granted = True, packet.properties
                 self._keep_alive_us = 1_000_000 * min(packet.properties.server_keep_alive or KEEP_ALIVE_S, KEEP_ALIVE_S)
@@ -176,7 +176,7 @@ class MqttSource(_MqttEnd, Source):
             self._add_reading(packet, uptime_us)
         elif isinstance(packet, SubackPacket):
             answers = zip(self._topics, packet.reasons, strict=False)
-            refused = [f"{topic} ({_words(reason)})" for topic, reason in answers if reason >= Reason.UNSPECIFIED_ERROR]
+            refused = [f"{topic} ({_text(reason)})" for topic, reason in answers if reason >= Reason.UNSPECIFIED_ERROR]
             self.problem = f"the broker refuses the subscription to {', '.join(refused)}" if refused else ""
             self.is_subscribed = not refused
             self.owes_retained &= packet.packet_id != self._request
@@ -298,7 +298,7 @@ class MqttDestination(_MqttEnd, Destination):
     def _handle(self, packet: Packet, uptime_us: int) -> None:
         del uptime_us
         if isinstance(packet, PubackPacket) and (label := self._in_flight.pop(packet.packet_id, None)) is not None:
-            reason = _words(packet.reason, packet.properties) if packet.reason >= Reason.UNSPECIFIED_ERROR else ""
+            reason = _text(packet.reason, packet.properties) if packet.reason >= Reason.UNSPECIFIED_ERROR else ""
             if isinstance(label, str):
                 self.withdrawn[label] = reason
             elif reason:

@@ -12,9 +12,7 @@ VECTOR = 32
 
 
 class Histogram:
-    """A histogram in which `counts[i]` covers (bounds[i - 1], bounds[i]] and the last count covers all larger
-    values.
-    """
+    """`counts[i]` covers (bounds[i - 1], bounds[i]], and the last count covers all larger values."""
 
     __slots__ = ("_array", "bounds", "counts", "sum")
 

@@ -92,7 +92,7 @@ class Statement(NamedTuple):
         target: Attribute | Metadata | None = attribute
         if attribute is not None and self.metadata is not None:
             target = attribute.builtin(self.metadata) or attribute.metadata.get(self.metadata)
-        value = ... if target is None else target.value
+        value = ... if target is None else target.value  # `...` means missing, because None is JSON's null
         for key in self.path:
             value = value.get(key, ...) if isinstance(value, dict) else ...
         if self.test is None:
@@ -108,7 +108,7 @@ class Statement(NamedTuple):
 
 def parse_statements(text: str, parameter: str, work: Work) -> list[Statement]:
     """Parse the value of the parameter `q` or `mq`. An entity must match all of the statements."""
-    if len(text) > TEXT_CHARACTERS or len(parts := _split(text.removesuffix(";"), ";")) > STATEMENTS_MAX:
+    if len(text) > TEXT_CHARACTERS or len(parts := _split_unquoted(text.removesuffix(";"), ";")) > STATEMENTS_MAX:
         raise NgsiError(f"{parameter} may have at most {TEXT_CHARACTERS} characters and {STATEMENTS_MAX} statements")
     statements = []
     for part in parts:
@@ -139,7 +139,7 @@ def _statement(text: str, work: Work, *, is_metadata: bool) -> Statement:
         left, test, negated = text.removeprefix("!"), None, text.startswith("!")
     else:
         left, test, negated = found[1], _test(found[2], found[3].strip(), work), found[2] == "!="
-    attribute, *path = (_unquoted(one) for one in _split(left.strip(), "."))
+    attribute, *path = (_unquoted(one) for one in _split_unquoted(left.strip(), "."))
     identifier(attribute, "the attribute name")
     if not all(path) or FORBIDDEN.search("".join(path)):
         raise NgsiError("a part of the path is empty or has a forbidden character")
@@ -152,7 +152,7 @@ def _test(sign: str, text: str, work: Work) -> Test:
     if sign == "~=":
         search = work.pattern(text[1:-1] if len(text) > 2 and text[0] == text[-1] == "'" else text)
         return lambda kind, value: kind == "string" and bool(search(value))
-    bounds, choices = _split(text, ".."), _split(text, ",")
+    bounds, choices = _split_unquoted(text, ".."), _split_unquoted(text, ",")
     if len(bounds) > 2 or (len(bounds) > 1 and len(choices) > 1):
         raise NgsiError("a range has the form LOW..HIGH")
     if sign in _ORDER:
@@ -197,8 +197,7 @@ def _unquoted(text: str) -> str:
     return inner
 
 
-def _split(text: str, separator: str) -> list[str]:
-    """Split text at each separator that is not inside single quotes."""
+def _split_unquoted(text: str, separator: str) -> list[str]:
     parts = [""]
     for index, piece in enumerate(text.split("'")):
         first, *others = [piece] if index % 2 else piece.split(separator)

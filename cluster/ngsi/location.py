@@ -61,12 +61,8 @@ def point_of(type: str, value: Any) -> Point | None:
 
 def positions_of(type: str, value: Any) -> list[Point]:
     """Return all positions in a validated location attribute."""
-    point = point_of(type, value)
-    return _corners(type, value) if point is None else [point]
-
-
-def _corners(type: str, value: Any) -> list[Point]:
-    """Return all positions in a validated location attribute that is not a point."""
+    if (point := point_of(type, value)) is not None:
+        return [point]
     if type != "geo:json":
         return [_point(one, type) for one in value]
     positions = value["coordinates"]
@@ -119,7 +115,7 @@ class GeoQuery:
 
     def matches_shape(self, type: str, value: Any) -> bool | None:
         """Return whether a line or an area matches, or None if it is too close to tell by its bounding box."""
-        (south, north, ranges), (own_south, own_north, own_ranges) = _bounds(_corners(type, value)), self._bounds
+        (south, north, ranges), (own_south, own_north, own_ranges) = _bounds(positions_of(type, value)), self._bounds
         overlaps = (max(one[0], own[0]) <= min(one[1], own[1]) for one in ranges for own in own_ranges)
         return None if south <= own_north and own_south <= north and any(overlaps) else self._is_disjoint
 
@@ -140,16 +136,16 @@ def _covers(geometry: str, points: list[Point]) -> Callable[[Point], bool]:
 
 
 def _distances(modifiers: list[str]) -> tuple[float, float]:
-    given: dict[str, float] = {}
+    metres: dict[str, float] = {}
     for modifier in modifiers:
         name, _, text = modifier.replace("==", ":").partition(":")
         is_number = text.isascii() and text.replace(".", "", 1).isdecimal()
-        if name not in ("minDistance", "maxDistance") or name in given or not is_number:
+        if name not in ("minDistance", "maxDistance") or name in metres or not is_number:
             raise NgsiError(f"georel has {modifier[:64]!r}; expected minDistance:METRES or maxDistance:METRES, once")
-        given[name] = float(text)
-    if not given:
+        metres[name] = float(text)
+    if not metres:
         raise NgsiError("georel=near needs minDistance or maxDistance, as in near;maxDistance:1000")
-    return given.get("minDistance", 0), given.get("maxDistance", float("inf"))
+    return metres.get("minDistance", 0), metres.get("maxDistance", float("inf"))
 
 
 def _point(text: object, what: str) -> Point:

@@ -104,13 +104,13 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
     values = {"id": entity.id, "type": entity.type, "service": entity.service, "servicePath": entity.path}
     values |= {name: one.value for name, one in entity.attributes.items() if one.value is not None}
     # A template can repeat a large attribute many times, so all its macros share one budget.
-    space = most = max(INSERTED_CHARACTERS, 2 * len(msgspec.json.encode(entity)))
+    space = limit = max(INSERTED_CHARACTERS, 2 * len(msgspec.json.encode(entity)))
 
     def inserted(name: str, absent: str | None) -> str:
         nonlocal space
         text = _text(values.get(name, absent))
         if (space := space - len(text)) < 0:
-            raise NgsiError(f"the macros would insert more than {most:,} characters into the request")
+            raise NgsiError(f"the macros would insert more than {limit:,} characters into the request")
         return text
 
     def filled(
@@ -139,10 +139,8 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
     elif custom.payload is None:
         headers["Content-Type"], body = "", b""
     elif custom.payload is not msgspec.UNSET and custom.payload:
-        headers["Content-Type"], body = (
-            "text/plain; charset=utf-8",
-            filled(custom.payload, decode=unquote, absent=None).encode(),
-        )
+        headers["Content-Type"] = "text/plain; charset=utf-8"
+        body = filled(custom.payload, decode=unquote, absent=None).encode()
     for name, template in custom.headers.items():
         # Only printable ASCII is left unescaped, so a value cannot add a line to the headers.
         headers[name.title()] = re.sub("[^ -~]+", lambda found: quote(found[0]), filled(template, decode=unquote))

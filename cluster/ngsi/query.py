@@ -19,7 +19,7 @@ PATTERNS_MAX: Final = 64
 ORDER_KEYS_MAX: Final = 8
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 _SORTED_BYTES: Final = 1024
-"""How much of an object or an array decides its order. Whole keys would be a copy of all entities."""
+"""Objects and arrays are sorted by this much of their JSON, so that the sort keys do not copy all entities."""
 _RANKS: Final = {type(None): 0, int: 1, float: 1, str: 2, dict: 3, list: 4, bool: 5}
 
 
@@ -153,6 +153,5 @@ def _sort_key(name: str, centre: Point | None, entity: Entity) -> Any:
                 return metres_between(*point, *centre)
     attribute = entity.builtin(name) or entity.attributes.get(name)
     value = None if attribute is None else attribute.value
-    return _RANKS[type(value)], msgspec.json.encode(value)[:_SORTED_BYTES] if isinstance(
-        value, dict | list | None
-    ) else value
+    comparable = msgspec.json.encode(value)[:_SORTED_BYTES] if isinstance(value, dict | list | None) else value
+    return _RANKS[type(value)], comparable

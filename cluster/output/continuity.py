@@ -1,12 +1,13 @@
 """Detects a manifest that is missing or older than its segments, before a writer takes them for orphans.
 
-An unlisted segment is redundant only while another file has its rows. It shows that the manifest has lost commits if
+A manifest lists a slot's Parquet files (segments), and each new writer of the slot has a higher *term*. An unlisted
+segment is redundant only while another file has its rows. It shows that the manifest has lost commits if
 
 * its term is higher than the manifest's, because a writer creates its manifest first;
 * the manifest's writer wrote it past the manifest's end, and no write-ahead file has its rows; or
 * it starts where a listed segment starts that is missing, as the result of a compaction does.
 
-A local log also has a record of its extent, which the manifest must reach, and which no segment of its term exceeds.
+A local log also records how far it was written (`extent.py`). A manifest behind that record is outdated too.
 
 No writer takes over such a log, because a new term would hide this evidence, and reuse offsets and file names. A
 starting broker first rebuilds the manifest of a local log.

@@ -106,18 +106,12 @@ class _Batch:
         if tree == EVERYTHING:
             count = self.batch.num_rows
             return Kleene(np.ones(count, np.bool_), np.zeros(count, np.bool_))
-        if isinstance(tree, And):
+        if isinstance(tree, And | Or):
             parts = [self.result(operand) for operand in tree.operands]
-            return Kleene(
-                np.logical_and.reduce([part.true for part in parts]),
-                np.logical_or.reduce([part.false for part in parts]),
-            )
-        if isinstance(tree, Or):
-            parts = [self.result(operand) for operand in tree.operands]
-            return Kleene(
-                np.logical_or.reduce([part.true for part in parts]),
-                np.logical_and.reduce([part.false for part in parts]),
-            )
+            true, false = [part.true for part in parts], [part.false for part in parts]
+            if isinstance(tree, And):
+                return Kleene(np.logical_and.reduce(true), np.logical_or.reduce(false))
+            return Kleene(np.logical_or.reduce(true), np.logical_and.reduce(false))
         if isinstance(tree, Not):
             inner = self.result(tree.operand)
             return Kleene(inner.false, inner.true)

@@ -26,7 +26,7 @@ class Extent(NamedTuple):
     synced: int = 0
     appended: int = 0
     lost_us: int = 0
-    """A copy from the manifest, which the segments could not replace."""
+    """A copy of `Manifest.lost_us`, which cannot be recovered from the segments if the manifest is rebuilt."""
     boot: int = 0
 
     @property

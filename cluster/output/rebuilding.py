@@ -1,7 +1,7 @@
 """Replaces a local log's damaged, missing or outdated manifest with one that lists the segments on disk.
 
-Of two segments with common offsets, the later one is from a compaction or a repeated seal, and is listed if sound.
-The other one is renamed, like an unreadable one: nothing is deleted. Checksums come from the readable lines of the old
+If two segments overlap, the later one comes from a compaction or a repeated seal, and wins unless it is corrupt.
+Superseded and unreadable segments are renamed, and never deleted. Checksums come from the readable lines of the old
 manifest, and otherwise from the files as they are.
 """
 

@@ -2,7 +2,7 @@
 
 Each step compares every segment's size and modification time, and verifies the checksum of a changed file at once. The
 other files are verified once a day, newest first. A damaged segment stays in the manifest, so readers report its gap,
-and a sound copy repairs it.
+and restoring an intact copy repairs it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _RETRY = -1.0
 
 
 class Scrubber:
-    """Checks the log of one exit point, and every OTHERS_S those without a writer, if it is the lowest one."""
+    """Checks one exit point's log. The lowest running exit point also checks logs without a writer, every OTHERS_S."""
 
     def __init__(self, disk: LocalDisk) -> None:
         self._disk, self._others_s = disk, -math.inf
@@ -74,7 +74,7 @@ class Scrubber:
                 modified_ns, size = stat.st_mtime_ns, stat.st_size
             except OSError:
                 modified_ns = size = -1
-            known = modified_ns if size == one.bytes else 0, -math.inf
+            known = modified_ns if size == one.bytes else 0, -math.inf  # a wrong size forces a check now
             known_ns, due_s = verified.setdefault(one.path, known)
             if known_ns == modified_ns and (now_s < due_s or budget <= 0):
                 continue
@@ -87,7 +87,7 @@ class Scrubber:
                 if one.path in read_newest(self._disk, one.slot).segments:  # or another process has compacted it
                     rows = f"{one.rows:,} rows from {iso_text(one.time_first_us)} to {iso_text(one.time_last_us)}"
                     yield one.path, f"is damaged or missing: readers lack {rows}"
-            except OSError as error:  # it may pass, so it is reported only if the next step fails too
+            except OSError as error:  # it may be transient, so it is reported only if the next step fails too
                 if due_s == _RETRY:
                     yield one.path, f"cannot be read: {error.strerror}"
                 else:

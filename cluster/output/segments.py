@@ -130,7 +130,6 @@ class _Passing:
 
 
 def _widened(bounds: tuple[int, int] | None, values: np.ndarray) -> tuple[int, int]:
-    """Extend the (minimum, maximum) pair `bounds` to include the values."""
     least, greatest = int(values.min()), int(values.max())
     return (least, greatest) if bounds is None else (min(least, bounds[0]), max(greatest, bounds[1]))
 

@@ -306,7 +306,6 @@ class SlotWriter:
         return bool(self._closed)
 
     def _create_wal(self) -> tuple[File, str]:
-        """Create an empty write-ahead file, and sync its directory entry."""
         self._number += 1
         path = f"{self._folder}/{file_name('wal', self.log.term, self._number)}"
         file = self._local.create(path)

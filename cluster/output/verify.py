@@ -74,10 +74,8 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             if any(name.startswith("wal-") for name in (local or disk).names(slot_folder(slot))):
                 findings.append(Finding(True, slot, "", "has write-ahead files and no manifest"))
             continue
-        if log.torn(slot):
-            findings.append(
-                Finding(False, slot, "", f"{log.torn(slot)} bytes at the manifest's end are an incomplete line")
-            )
+        if torn := log.torn(slot):
+            findings.append(Finding(False, slot, "", f"{torn} bytes at the manifest's end are an incomplete line"))
         offsets = _Offsets()
         for segment in log.segments(slot):
             listed.add(segment.path)
@@ -111,7 +109,7 @@ class _SegmentCheck:
         self._segment = segment
         self.rows = 0
         self._first = self._last = -1
-        self._rises = self._of_the_day = self._of_the_slot = True
+        self._is_ascending = self._is_right_day = self._is_right_slot = True
 
     def add(self, table: pa.Table) -> None:
         if not len(table):
@@ -119,11 +117,11 @@ class _SegmentCheck:
         offsets = int64s(table.column("offset"))
         if not self.rows:
             self._first = int(offsets[0])
-        self._rises &= int(offsets[0]) > self._last and not (np.diff(offsets) <= 0).any()
+        self._is_ascending &= int(offsets[0]) > self._last and not (np.diff(offsets) <= 0).any()
         self._last = int(offsets[-1])
         self.rows += len(table)
-        self._of_the_day &= [day for day, _ in by_day(table)] == [self._segment.date]
-        self._of_the_slot &= set(table.column("slot").unique().to_pylist()) == {self._segment.slot}
+        self._is_right_day &= [day for day, _ in by_day(table)] == [self._segment.date]
+        self._is_right_slot &= set(table.column("slot").unique().to_pylist()) == {self._segment.slot}
 
     def findings(self) -> Iterator[Finding]:
         segment = self._segment
@@ -135,11 +133,11 @@ class _SegmentCheck:
             yield wrong(f"{self.rows} rows, the manifest says {segment.rows}")
         if self.rows and (self._first, self._last) != (segment.first, segment.last):
             yield wrong(f"offsets {self._first} to {self._last}, the manifest says {segment.first} to {segment.last}")
-        if not self._rises:
+        if not self._is_ascending:
             yield wrong("offsets are not ascending")
-        if not self._of_the_day:
+        if not self._is_right_day:
             yield wrong("holds rows of another day")
-        if not self._of_the_slot:
+        if not self._is_right_slot:
             yield wrong("holds rows of another slot")
 
 
@@ -242,13 +240,13 @@ def _has_stopped(local: ReadableDisk, slot: int) -> bool:
 
 
 def _check_write_ahead(local: ReadableDisk, log: Log) -> Iterator[Finding]:
-    for slot, there in log.slots().items():
+    for slot, sealed in log.slots().items():
         written = read_extent(log.disk, local, slot).next
-        files = read_wal(local, slot, there.next, written=written)
+        files = read_wal(local, slot, sealed.next, written=written)
         if written > (end := max([read_newest(log.disk, slot).next, *(file.next for file in files)])):
             yield Finding(True, slot, "", f"the write-ahead files lack the offsets {end} to {written - 1}")
         for file in files:
-            waiting = sum(one.matched.rows for one in file.rows if one.offset >= there.next)
+            waiting = sum(one.matched.rows for one in file.rows if one.offset >= sealed.next)
             for begin, end in file.damaged:
                 yield Finding(True, slot, file.path, f"bytes {begin} to {end} are damaged")
             if file.torn:

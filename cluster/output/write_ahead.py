@@ -177,10 +177,7 @@ class WalFile:
     """The offset after the last valid row."""
     rows: list[Rows] = field(default_factory=list)
     discarded: int = 0
-    """The number of rows discarded during recovery.
-
-    They either came from a superseded writer or follow a torn write.
-    """
+    """The number of rows that recovery discarded, because they came from a superseded writer or follow a torn write."""
     damaged: list[tuple[int, int]] = field(default_factory=list)
     torn: int = 0
     """Number of bytes discarded at the end of the file."""

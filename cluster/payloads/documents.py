@@ -1,6 +1,6 @@
 """Chooses the values of a decoded payload that become attributes, if the whole message is one publication.
 
-Of several readings, the newest gives the plain names, and each is also available by its position.
+If it has several readings, `temp` is the newest value, and `0.temp`, `1.temp` and so on are those of each reading.
 """
 
 from __future__ import annotations

@@ -52,10 +52,7 @@ class ValueMapping:
         self._numeric = frozenset(() if isinstance(numbers, bool) else numbers) | (_NUMERIC & sources.keys())
 
     def converted(self, name: str, value: Any) -> Any:
-        """Convert a payload value to the type of the attribute `name`.
-
-        An invalid `time` becomes None.
-        """
+        """Convert a payload value to the type of the attribute `name`. An invalid `time` becomes None."""
         if name == "time" and name in self.sources:
             return _seconds(value, self._zone)
         if name in self._numeric:
@@ -145,7 +142,7 @@ def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[
                 yield "time", key, document[key]
     has_position = type(content) is dict and any(key in content for keys in _POSITION_KEYS for key in keys)
     objects = [] if has_position else [("", document)]
-    for prefix, node in objects:
+    for prefix, node in objects:  # a breadth-first search: the loop appends to `objects`
         for keys in _POSITION_KEYS:
             position = [number_if_obvious(node.get(key)) for key in keys]
             if all(type(degrees) in (int, float) for degrees in position):

@@ -40,18 +40,18 @@ def resolve_pack(pack: Any) -> DecodedReadings:
     repeats: dict[tuple[str, float, str], int] = {}
     copies: set[tuple[str, str]] = set()
     skipped = 0
-    for written in pack:
-        if type(written) is not dict:
+    for raw_record in pack:
+        if type(raw_record) is not dict:
             skipped += 1
             continue
-        record = {_CBOR_LABELS.get(label, label): value for label, value in written.items()}
+        record = {_CBOR_LABELS.get(label, label): value for label, value in raw_record.items()}
         base.update((field, record[field]) for field in _BASE_FIELDS if field in record)
         base_name, time_s = _text(base.get("bn")), _sum(base.get("bt", 0), record.get("t", 0))
         if values := _values(record, base, base_name, copies):
-            time_s = time_s if time_s == time_s else 0
-            named = base_name, time_s, values[0][0]
-            repeats[named] = repeats.get(named, 0) + 1
-            if (key := (base_name, time_s, repeats[named])) not in readings:
+            time_s = time_s if time_s == time_s else 0  # an invalid time is NaN
+            identity = base_name, time_s, values[0][0]
+            repeats[identity] = repeats.get(identity, 0) + 1
+            if (key := (base_name, time_s, repeats[identity])) not in readings:
                 readings[key] = _reading(base_name, time_s)
             readings[key].values.extend(values)
     return DecodedReadings(list(readings.values()), skipped, frozenset(copies))

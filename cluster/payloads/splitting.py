@@ -38,9 +38,8 @@ def parts_of(document: Any, root: tuple[str, ...]) -> list[SplitReadings]:
             content = child(content, key)
         if type(content) is list and is_pack(content):
             content = resolve_pack(content)
-        count += (
-            len(content.readings) if type(content) is DecodedReadings else len(content) if type(content) is list else 1
-        )
+        readings = content.readings if type(content) is DecodedReadings else content
+        count += len(readings) if type(readings) is list else 1
         check_readings(count)
         if type(content) is DecodedReadings:
             found.append(SplitReadings(_without(one, root), content.separate(), content.skipped, content.copies))

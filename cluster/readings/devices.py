@@ -53,9 +53,8 @@ def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[
     """Return the attribute that identifies a device, and each device's other attributes."""
     path = devices.file
     # The first pass only finds the columns, so an ambiguous number must not fail it.
-    columns = [
-        one.name for one in CsvFile(path, TableOptions(decimal=".", keep_totals=True)).form.columns if one is not None
-    ]
+    form = CsvFile(path, TableOptions(decimal=".", keep_totals=True)).form
+    columns = [column.name for column in form.columns if column is not None]
     names = _attribute_names(path, columns)
     key = _STANDARD_NAMES.get(devices.key.lower(), devices.key) or names[columns[0]]
     if key not in names.values() or key in DEGREES_MAX or len(columns) < 2:

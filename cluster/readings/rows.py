@@ -33,10 +33,7 @@ class RowBatch(NamedTuple):
     lines: Sequence[int]
     """The 1-based number of the line on which each row ends."""
     trouble: str = ""
-    """The parse error that ended this batch, or "".
-
-    It concerns the row after the batch, on line `at`.
-    """
+    """The parse error in the row after this batch, on line `at`, or "" if there is none."""
     at: int = 0
     damaged: bool = False
     """Whether the file is corrupt, so that nothing more can be read."""
@@ -125,11 +122,8 @@ def _has_stray_quote(lines: list[str], separator: str) -> bool:
     """Return whether a multi-line CSV row is probably several rows joined by a stray quote."""
     padding = re.compile(rf'" +(?={re.escape(separator)}|[\r\n]|$)' if separator != " " else "(?!)")
     try:
-        next(
-            csv.reader(
-                (padding.sub('"', one) for one in lines), delimiter=separator, skipinitialspace=True, strict=True
-            )
-        )
+        unpadded = (padding.sub('"', line) for line in lines)
+        next(csv.reader(unpadded, delimiter=separator, skipinitialspace=True, strict=True))
     except csv.Error:
         return True
     rows = [line.replace('"', "").split(separator) for line in lines if line.strip()]

@@ -94,7 +94,7 @@ class _Pass:
             for column in self._columns:
                 if column is not None:
                     column.trim_cache()
-            for publication in self._quick(rows, lines) or self._careful(rows, lines):
+            for publication in self._convert_columns(rows, lines) or self._convert_rows(rows, lines):
                 if not report.published:
                     name = spelled_as_in(publication, "time")
                     if hint := serial_date_hint(publication.get(name)):
@@ -128,10 +128,8 @@ class _Pass:
         self._report.values += 1
         self._report.trouble(self._file, line, reason, unused_row=True)
 
-    def _quick(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication] | None:
-        """Convert a batch column by column (the fast path). Return None if a row has the wrong width or an invalid
-        cell.
-        """
+    def _convert_columns(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication] | None:
+        """Convert a batch on the fast path. Return None if a row has the wrong width or an invalid cell."""
         if not rows or lines[0] <= self._form.data_line:
             return None
         widths = set(map(len, rows))
@@ -146,21 +144,21 @@ class _Pass:
         for column, cells in zip(self._columns, zip(*rows, strict=True), strict=True):
             if column is None:
                 continue
-            found = column.read(cells)
+            converted = column.read(cells)
             if not column.odd.isdisjoint(cells):
                 return None
             if column.gaps.issuperset(cells):
                 continue
             gaps = gaps or not column.gaps.isdisjoint(cells)
             names.append(column.name)
-            values.append(found)
-        made = (dict(zip(names, row, strict=True)) for row in zip(*values, strict=True))
+            values.append(converted)
+        publications = (dict(zip(names, row, strict=True)) for row in zip(*values, strict=True))
         if not gaps:
-            return cast("Iterator[Publication]", made)
-        full = ({name: value for name, value in one.items() if value is not EMPTY} for one in made)
+            return cast("Iterator[Publication]", publications)
+        full = ({name: value for name, value in one.items() if value is not EMPTY} for one in publications)
         return cast("Iterator[Publication]", filter(None, full))
 
-    def _careful(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication]:
+    def _convert_rows(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication]:
         """Convert a batch row by row (the slow path), and report invalid rows and cells."""
         for line, row in zip(lines, rows, strict=True):
             if line in self._blocks.too_long:

@@ -44,6 +44,7 @@ def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
     """
     parsed = parse(filter) if isinstance(filter, str) else filter
     publisher = F.col("publisher")
+    # A condition's result is delivered only through an `or` branch that tests the attribute `condition`.
     asking = conjunctions_naming(parsed.normal_form, NAME_ATTRIBUTE)
     asked = F.lit(bool(asking))
     if 0 < len(asking) < len(parsed.normal_form):

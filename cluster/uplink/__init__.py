@@ -18,6 +18,7 @@
     summaries     the partial aggregates that are sent for them in place of readings
     attempts      finds an item that breaks the connection
     retained      sends retained values again after a loss of state, and only then
+    progress      reports up to which time everything has been delivered
     machine       the uplink itself, which connects all of these
     status        the state of an uplink, for people and programs
     metrics       the same for Prometheus

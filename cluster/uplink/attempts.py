@@ -3,12 +3,12 @@
 An item is a numbered reading or the withdrawal of a key. An MQTT 3.1.1 broker can refuse one only by closing the
 connection, which looks like an outage. The end of a connection therefore counts against the items in flight only if:
 
-* the login had succeeded, and no item had arrived since
+* the login had succeeded, and the broker had accepted no item since
 * the broker neither fell silent nor named another reason, such as a shutdown
 * it came soon after the items were sent
 
-After some such breaks, each connection first stays idle. A line that breaks by itself then breaks with nothing in
-flight, which clears the suspected item.
+After IDLE_AFTER_BREAKS such failures, each new connection sends nothing for IDLE_US. If it fails even then, the network
+is at fault, and the item is no longer suspected.
 """
 
 from __future__ import annotations

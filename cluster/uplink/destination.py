@@ -1,8 +1,8 @@
 """The publisher through which an uplink sends readings to a Kittiwake broker, and learns what is wanted there.
 
-The uplink announces itself as one source. An answer that restricts what is wanted is current only on its connection,
-and for one lease after the uplink *sent* a frame that the broker has answered. A line that dies unnoticed therefore
-makes the uplink discard readings for no longer than that.
+The uplink announces itself as one source, and the broker replies with its *interest*: a filter for what its subscribers
+want. The uplink discards other readings, so it trusts that filter only on the same connection, and only for LEASE_US
+after *sending* a request that the broker has answered. This limits the loss if the connection dies unnoticed.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
         batch: list[tuple[bytes, str]] = []
-        batch_bytes = valid_for_ms = time_us = acknowledge = 0
+        batch_bytes = valid_for_ms = time_us = batch_level = 0
         sequence, frame_bytes = first_sequence, min(FRAME_BYTES, self._publication_bytes)
         for reading in readings[: self.credit]:
             publication = BLANK if reading is None else encoded(reading, self._string_bytes, self._attributes_max)
@@ -99,23 +99,23 @@ class PublishingDestination(ProtocolClient, Destination):
                 reading, publication = None, BLANK
             if self._sizes and self._flight_bytes + len(publication) > self._window_bytes:
                 break
-            valid, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, time_us, "")
-            size = len(publication) + 4 * len(key) + 8
+            ttl_ms, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, time_us, "")
+            size = len(publication) + 4 * len(key) + 8  # a character takes up to 4 bytes in UTF-8
             is_full = len(batch) >= FRAME_READINGS or batch_bytes + size > frame_bytes
             level = frames.ACKNOWLEDGE_SUMMARIES if reading and reading.summary_of else frames.ACKNOWLEDGE_MATCHED
-            is_other_kind = valid != valid_for_ms or level != acknowledge
+            is_other_kind = ttl_ms != valid_for_ms or level != batch_level
             if batch and (is_full or is_other_kind or abs(at_us - time_us) >= FRAME_SPAN_US):
-                self._publish(sequence - len(batch), batch, valid_for_ms, time_us, acknowledge)
+                self._publish(sequence - len(batch), batch, valid_for_ms, time_us, batch_level)
                 batch, batch_bytes = [], 0
             if not batch:
-                valid_for_ms, time_us, acknowledge = valid, at_us, level
-            batch.append((publication, key if valid else ""))
+                valid_for_ms, time_us, batch_level = ttl_ms, at_us, level
+            batch.append((publication, key if ttl_ms else ""))
             batch_bytes += size
             self._sizes.append(len(publication))
             self._flight_bytes += len(publication)
             sequence += 1
         if batch:
-            self._publish(sequence - len(batch), batch, valid_for_ms, time_us, acknowledge)
+            self._publish(sequence - len(batch), batch, valid_for_ms, time_us, batch_level)
         return sequence - first_sequence
 
     def withdraw(self, key: str) -> None:
@@ -156,15 +156,8 @@ class PublishingDestination(ProtocolClient, Destination):
     def _publish(self, first: int, batch: list[tuple[bytes, str]], valid_for_ms: int, time_us: int, level: int) -> None:
         publications, keys = zip(*batch, strict=True)
         lengths = columns.pack(UINT32, map(len, publications))
-        frame = frames.Publish(
-            first,
-            level,
-            lengths,
-            b"".join(publications),
-            valid_for_ms,
-            max(time_us, 0),
-            list(keys) if any(keys) else [],
-        )
+        payload, sent_keys = b"".join(publications), list(keys) if any(keys) else []
+        frame = frames.Publish(first, level, lengths, payload, valid_for_ms, max(time_us, 0), sent_keys)
         self._write(frame if self._compressor is None else self._compressor.compress(frame))
         self._sent = first + len(batch) - 1
 

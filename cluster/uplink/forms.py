@@ -14,7 +14,8 @@ from typing import Any
 
 import msgspec
 
-from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
+from cluster.language.covering import names_of
+from cluster.language.normal import AnyAtom, Conjunction, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.uplink.ends import Arrival
@@ -80,7 +81,7 @@ class Route:
             return verdict
         reading = verdict.reading
         # The age counts from the time that may be known upstream, or the remaining expiry would reveal the exact one.
-        if not self._age(reading, max(now_us - max(reading.time_us, verdict.not_before_us), 0) // 1000):
+        if not self._deduct_age(reading, max(now_us - max(reading.time_us, verdict.not_before_us), 0) // 1000):
             return None
         if self.prefix or self.removed_prefix:
             self._rename(reading)
@@ -90,8 +91,8 @@ class Route:
             self.stamp(reading)
         return verdict
 
-    def _age(self, reading: Reading, age_ms: int) -> bool:
-        """Deduct a reading's age from its expiry and validity. Return False if it has expired."""
+    def _deduct_age(self, reading: Reading, age_ms: int) -> bool:
+        """Deduct a reading's age from its expiry and time to live. Return False if it has expired."""
         content = reading.content
         if content is not None and content.expires_s is not None and not reading.is_withdrawal:
             if age_ms >= 1000 * max(content.expires_s, 1):
@@ -116,7 +117,7 @@ class Route:
         return self.prefix + name.removeprefix(self.removed_prefix) or name
 
     def before_route(self, interest: NormalForm) -> NormalForm | None:
-        """Return a filter that holds before the prefix and the stamp wherever `interest` holds after them."""
+        """Translate the destination's interest into a filter on readings that have no prefix or stamp yet."""
         conjunctions = (self._conjunction_before(one) for one in interest)
         return tuple(one for one in conjunctions if one is not None) or None
 
@@ -125,7 +126,7 @@ class Route:
         # reading with this uplink's prefix can match.
         atoms: list[AnyAtom] = []
         for atom in conjunction:
-            names = (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
+            names = names_of(atom)
             # These attributes are added on the way out, so the local reading does not have their values yet.
             if any(name.startswith(STAMPED) for name in names):
                 continue
@@ -181,11 +182,11 @@ def encoded(reading: Reading, string_bytes: int, attributes_max: int) -> bytes:
     if (excess := len(attributes) - attributes_max) > 0:
         payload = reading.content.payload
 
-        def worth(name: str) -> tuple[bool, bool]:
+        def priority_to_keep(name: str) -> tuple[bool, bool]:
             levels = name.split(".")
             return not any(map(str.isdigit, levels)), levels[-1].encode() not in payload
 
         names = [name for name in reversed(reading.attributes) if name != TOPIC and not name.startswith(STAMPED)]
-        for name in sorted(names, key=worth)[:excess]:
+        for name in sorted(names, key=priority_to_keep)[:excess]:
             del attributes[name]
     return _encode(attributes)

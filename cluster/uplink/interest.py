@@ -33,7 +33,7 @@ class UpstreamInterest:
         self._is_reported = False
         """Whether the destination has reported `_heard` on the current connection, so that it is no assumption."""
         self._connected_us = 0
-        """For how long the interest has been current, in total. A line that breaks often still uses up the grace."""
+        """The total time with a known interest. It spans connections, so that short ones add up to the grace period."""
         self._awaited: dict[Conjunction, int] = {}
         """The value of `_connected_us` up to which each branch is awaited."""
         self._await(_decoded(state.awaited))
@@ -51,15 +51,15 @@ class UpstreamInterest:
         self._connected_us += elapsed_us
         heard, is_reported = destination.interest, destination.reports_interest
         is_new = heard is not self._heard or is_reported != self._is_reported  # not by value, because 1 == True
-        over = [
+        ended = [
             branch
             for branch, until_us in self._awaited.items()
             if until_us <= self._connected_us or (is_new and is_reported and heard and covers(heard, (branch,)))
         ]
-        if not (is_new or over):
+        if not (is_new or ended):
             return False
         self._heard, self._is_reported = heard, is_reported
-        for branch in over:
+        for branch in ended:
             del self._awaited[branch]
         self._derive()
         return True

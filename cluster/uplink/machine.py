@@ -11,6 +11,9 @@ transaction, and nothing that depends on it is written before it is on disk:
     3. if the destination's interest is current: number or summarise the next wanted readings, and discard the others
 
 If the disk fails, the ends keep their input and a later turn tries again. The source then blocks its publishers.
+
+To *number* a reading is to give it its sequence number (`outbox.py`). Until then it has only a *place*, its position in
+the order of arrival. Its *form* is what remains to be sent after the privacy rules and the route (`forms.py`).
 """
 
 from __future__ import annotations
@@ -133,7 +136,7 @@ class Uplink:
         """Handle the end of a connection to the source or the destination."""
         has_failed = end.is_open and end.closing != ""  # a move to another connection point is no outage
         if end is self.destination:
-            self._blame()
+            self._record_break()
         end.disconnected()
         if end is self.destination:
             if has_failed:
@@ -141,7 +144,7 @@ class Uplink:
             self._sent, self._was_connected = 0, False
             self._withdrawing.clear()
 
-    def _blame(self) -> None:
+    def _record_break(self) -> None:
         """Set the item in flight aside if it has broken the connection too often."""
         destination = self.destination
         answered = destination.acknowledged - self._outbox.state.acknowledged if destination.is_open else 0
@@ -263,7 +266,7 @@ class Uplink:
         outbox.count(SENT, len(settled) - len(failed))
         if settled:
             self._progress_us, destination.has_carried = self._now.uptime_us, True
-        if self._was_connected:  # otherwise `_blame` has counted them, for the connection that has ended
+        if self._was_connected:  # otherwise `_record_break` has counted them, for the connection that has ended
             self._attempts.accepted(len(settled) - len(failed) + sum(not one for one in destination.withdrawn.values()))
         for one in failed:
             if one.sequence in self._blanks:
@@ -330,6 +333,7 @@ class Uplink:
         excess = outbox.state.waiting_bytes - self._limit_bytes
         if excess <= 0 or self._settings.full == "block":
             return False
+        # First sweep the outbox for readings that would not be sent anyway. Once none are left, drop the oldest.
         rows = [] if self._privacy is None else outbox.store.waiting(self._swept, BATCH, BATCH_BYTES)
         is_sweeping, dropped = bool(rows), []
         for row in rows or outbox.store.waiting(0, BATCH, excess):
@@ -392,9 +396,10 @@ class Uplink:
         return is_held or len(withdrawals) >= self._settings.window
 
     def _is_early(self, form: Leaves) -> bool:
-        """Return whether a reading must wait by plan, which is no stall unless an earlier one is unanswered."""
+        """Return whether a reading is delayed on purpose, by the privacy rules or for a subscriber that may return."""
         self._is_held = form.not_before_us > self._now_us
         is_early = self._is_held or self._interest.awaits(form.reading.attributes)
+        # A deliberate delay does not count as a stall, unless an earlier reading is unacknowledged.
         if is_early and self._sent <= self._outbox.state.acknowledged:
             self._progress_us = self._now.uptime_us
         return is_early
@@ -436,7 +441,7 @@ class Uplink:
         self._backlog_us = newest_us if state.waiting else None
 
     def _replace(self, key: str, sent: Reading | None, sequence: int) -> None:
-        """Record what a key's newest reading has left retained upstream, and withdraw what it makes obsolete."""
+        """Record under which key the destination now retains a reading, and queue the withdrawal of obsolete keys."""
         outbox = self._outbox
         obsolete = {outbox.store.pop_retained(key), sent.key if sent is not None else None}
         if sent is not None and sent.key and sent.valid_for_ms:
@@ -519,7 +524,7 @@ class Uplink:
             return
         self._sent = max(self._sent, destination.acknowledged)
         while self._may_send and (credit := self._credit) and self._sent < outbox.state.last_sequence:
-            readings, prepared = prepared[:credit] or self._again(credit), []
+            readings, prepared = prepared[:credit] or self._prepare_resend(credit), []
             count = destination.send(self._sent + 1, readings) if readings else 0
             self._sent += count
             if count:
@@ -528,7 +533,7 @@ class Uplink:
             if not count or count < len(readings):
                 break
         for key, after in outbox.state.withdrawals.items():
-            # An earlier reading that was sent again would be retained again.
+            # Wait until the earlier readings are acknowledged, or resending one would undo the withdrawal.
             if after <= outbox.state.acknowledged and key not in self._withdrawing:
                 if not self._attempts.space(self._in_flight, self._now.uptime_us):
                     break
@@ -536,7 +541,7 @@ class Uplink:
                 self._withdrawing.add(key)
                 destination.withdraw(key)
 
-    def _again(self, credit: int) -> list[Reading | None]:
+    def _prepare_resend(self, credit: int) -> list[Reading | None]:
         """Return the next numbered readings to send, under the current privacy rules."""
         readings: list[Reading | None] = []
         first = self._sent - self._outbox.state.acknowledged

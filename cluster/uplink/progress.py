@@ -10,8 +10,8 @@ from cluster.uplink.ends import Destination, Source
 from cluster.uplink.store import OutboxState
 
 BEHIND_US = 2_000_000
-"""A reading that takes this long to reach the uplink is part of a backlog at the source. So may be those of the same
-time after it, and after a login.
+"""A reading that takes longer than this to reach the uplink shows that the source has a backlog. No new report is
+prepared for this long after such a reading, or after a login to the source.
 """
 
 

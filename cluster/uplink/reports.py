@@ -1,4 +1,8 @@
-"""The reports that the destination has placed on this gateway, and what a reading adds to each of them."""
+"""The reports that the destination has placed on this gateway, and what a reading adds to each of them.
+
+A report is a rule that aggregates readings per key and period. The destination *places* it on a gateway to receive
+partial aggregates (`summaries.py`) instead of every reading.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +31,13 @@ from cluster.wire.reserved import SUMMARY
 
 REPORTS_MAX = 64
 ATTRIBUTES_BYTES = 1024
-"""The most that a summary keeps of its newest reading."""
+"""The size limit for the attributes that a summary copies from its newest reading."""
 NUMBER_MAX = 1e290
 """A sum of larger numbers could become infinite, which JSON cannot express."""
 HOLD_MIN_US, HOLD_MAX_US = 300 * SECOND, 8 * 3600 * SECOND
 """The limits on how long a summary stays open. Between them, that is a third of the period, or `late` if less.
 
-A cut that outlasts `late` costs the report the open summaries, so a short `late` must not put hours at risk.
+After an outage longer than the rule's `late`, the open summaries come too late. A short `late` must not risk hours.
 """
 AHEAD_US = 60 * SECOND
 
@@ -75,15 +79,15 @@ class RunningReport:
             raise FilterError(f"it uses the attribute {SUMMARY}, which a summary overwrites")
 
     def contribution(self, attributes: dict[str, Any], now_us: int) -> Contribution | None:
-        """Return what a matching reading adds, or None if the cluster must see it, to skip, refuse or date it."""
+        """Return what a matching reading adds, or None if it must be sent, for the cluster to skip, refuse or date."""
         key, first_s = self._per.key(attributes, ""), first_accepted_s(attributes, inf)
         if key is None or first_s is None or first_s * SECOND > now_us + AHEAD_US:
             return None
         if self._values.unusable(attributes) is not None or not normal_matches(self._permitted, attributes):
             return None
-        at_us, kept = round(first_s * SECOND), {name: one for name, one in attributes.items() if name in self._names}
+        at_us, used = round(first_s * SECOND), {name: one for name, one in attributes.items() if name in self._names}
         return Contribution(
-            self, (self.id, key, self.rule.period_end(at_us)), at_us, self.rule.inputs(attributes), kept
+            self, (self.id, key, self.rule.period_end(at_us)), at_us, self.rule.inputs(attributes), used
         )
 
 

@@ -1,15 +1,15 @@
-"""Requests the retained values again when an end has lost them, and skips those that have already crossed.
+"""Requests the retained values again when an end has lost them, and skips those that were already forwarded.
 
     what has lost its state   how it shows
     the outbox                it is new, or the source's session is ahead of it (`source.py`)
     a Kittiwake destination   it has another `state_id`, or has lost the session of the opposite direction
     an MQTT destination       it has lost the link's session
 
-The need is stored until the source has confirmed the request, so a crash in between loses nothing. The outbox also has
-a fingerprint of the last value that it has taken under each key. An unchanged value is therefore no new reading, until
-the destination's loss deletes the fingerprints.
+The request stays on disk until the source confirms it, so a crash in between loses nothing. The source then replays all
+its retained values. To skip the unchanged ones, the outbox stores a *fingerprint* of the last value under each key.
+When the destination loses its state, the fingerprints are deleted, so that every value is forwarded again.
 
-The readings of a split message cross one by one under the same key, so the last of them stays retained.
+If a message was split into several readings, they are all forwarded under its key, so the last one stays retained.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from cluster.wire.split import READINGS, publications_of
 
 DESTINATION = "destination"
 _LIVE = "live "
-"""Marks the fingerprint of a message that has crossed without being retained. Alone, it marks a withdrawn key."""
+"""Marks the fingerprint of a message that was forwarded without being retained. Alone, it marks a withdrawn key."""
 _LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000
 
 
@@ -77,7 +77,7 @@ class RetainedValues:
             self._store.save(DESTINATION, msgspec.msgpack.encode(self._record))
 
     def _add_fingerprints(self, numbered: Sequence[Numbered], running_us: int) -> None:
-        """Record the values that wait in an older version's outbox, so that they do not cross twice."""
+        """Record the values that wait in an older version's outbox, so that they are not forwarded twice."""
         entries, place = [one.entry for one in numbered if not one.is_replaced], 0
         while True:
             for entry in entries:
@@ -88,7 +88,7 @@ class RetainedValues:
             entries, place = [row.entry for row in rows if row.key is not None], rows[-1].place
 
     def committed(self) -> None:
-        """Act on `follow`, whose transaction is on disk."""
+        """Apply what `follow` has decided, now that its transaction is on disk."""
         self._saved, self._known = self._record, self._record[0]
         if self._is_lost:
             self._source.request_retained()
@@ -111,6 +111,7 @@ class RetainedValues:
             yield from filter(None, (incoming(replace(arrival, publication=one)) for one in parts))
 
     def _is_new(self, reading: Reading, running_us: int, is_replay: bool = False) -> bool:
+        """Return whether a reading must be forwarded, and if so, update the fingerprint of its key."""
         own_key = reading.stored_key or retained_key(reading.attributes[TOPIC])
         former = self._store.retained(key := TAKEN_PREFIX + own_key)
         is_live = former is None or former.startswith(_LIVE)
@@ -119,7 +120,7 @@ class RetainedValues:
             reading.key = own_key
         if reading.is_withdrawal:
             # A removal notice may be overtaken by the key's next value, which must stay, or by the same withdrawal in
-            # another form. Without a fingerprint, as after an upgrade, it withdraws whatever has crossed.
+            # another form. Without a fingerprint, as after an upgrade, it withdraws whatever was forwarded.
             if reading.is_notice and reading.sequence and former and not former.startswith(self._identity(reading)):
                 return False
             self._store.set_retained(key, _LIVE, running_us + _WITHDRAWN_US)

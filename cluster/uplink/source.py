@@ -205,8 +205,8 @@ class SubscribingSource(ProtocolClient, Source):
         self.is_subscribed = self.is_subscribed or not self._pending
 
     def _add_readings(self, frame: frames.Notify) -> None:
-        numbers, at = columns.unpack(UINT32, frame.numbers), 0
-        session, taken = self.mark
+        numbers, offset = columns.unpack(UINT32, frame.numbers), 0
+        session, last_position = self.mark
         unasked = {WITHDRAWALS, REMOVALS, *[WANTED] * self.keeps_all}
         for publication, run, sequence, matches, position, flags in zip(
             columns.cut(frame.payload, columns.unpack(UINT32, frame.lengths)),
@@ -217,19 +217,19 @@ class SubscribingSource(ProtocolClient, Source):
             frame.redelivered,
             strict=True,
         ):
-            # With `keeps_all`, WANTED only wakes sensors. What it alone matches is a card or a result that upstream has
-            # asked for. A reading that only imitates a notice is outside the scope too.
-            is_unasked = unasked.issuperset(numbers[at : at + matches]) and frame.runs[run][0] not in _NOTIFIERS
-            at += matches
+            # Skip what matches only the auxiliary subscriptions, unless it is a real withdrawal notice. With
+            # `keeps_all`, WANTED is one of them: it only wakes sensors, and SCOPE delivers the readings.
+            is_unasked = unasked.issuperset(numbers[offset : offset + matches]) and frame.runs[run][0] not in _NOTIFIERS
+            offset += matches
             self._received = position
             # A first delivery is new whatever its position, because the broker may have been restored from a backup.
-            if position > taken or not flags & frames.REDELIVERED:
-                taken = position
+            if position > last_position or not flags & frames.REDELIVERED:
+                last_position = position
                 if not is_unasked:
                     publisher, instance, time_us = frame.runs[run]
                     is_replay = bool(flags & frames.GIVEN)
                     self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us, is_replay))
-        self.mark = (session, taken)
+        self.mark = (session, last_position)
 
 
 def _within(scope: Filter, interest: NormalForm) -> str | None:

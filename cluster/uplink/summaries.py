@@ -3,7 +3,7 @@
 A reading is sent or summarised, never both, because a reading that is sent reaches every report that it matches. A
 summary is *open* while it takes readings. It is then numbered like a reading, and so arrives exactly once. It closes:
 
-* at the end of its period, before the uplink reports progress beyond that, or after `Report.hold_us`;
+* at the end of its period, before the uplink reports progress beyond that, or after `RunningReport.hold_us`;
 * at once if it is the first for its report, because the cluster waits only for gateways that it has recently heard;
 * before a reading of its key is sent, if the report depends on their order.
 
@@ -71,7 +71,7 @@ class Summaries:
         """No open summary is due before this time."""
         self._changed: set[int] = set()
         self._heard_us: dict[str, int] = {}
-        """When a summary for each report was last due at once."""
+        """By report, when a summary was last closed early so that the cluster keeps waiting for this gateway."""
         self._placed = None
 
     def follow(self, privacy: PrivacyRules | None) -> None:
@@ -108,17 +108,17 @@ class Summaries:
 
     def take(self, reading: Reading, now_us: int) -> bool:
         """Add a wanted reading in its outgoing form to the summaries. Return False if it must be sent instead."""
-        found = self._contributions(reading, now_us)
-        if not found:
+        contributions = self._contributions(reading, now_us)
+        if not contributions:
             return False
-        usable, destination = [one for one in found if one is not None and one.fits], self._destination
+        usable, destination = [one for one in contributions if one is not None and one.fits], self._destination
         if normal_matches(destination.plain_interest or (), reading.attributes):
             self.note = "a subscriber, a sink or another condition upstream wants the readings themselves"
         elif normal_matches(destination.placed.unsummarised, reading.attributes):
             self.note = destination.placed.problem
         elif reading.key or reading.valid_for_ms:
             self.note = "retained readings are not summarised"
-        elif len(usable) < len(found):
+        elif len(usable) < len(contributions):
             self.note = "a reading lacks a usable key, value or time, is too large, or is not permitted"
         elif self.count + sum(self._find(one.slot) is None for one in usable) > OPEN_MAX:
             self.note = f"{OPEN_MAX:,} summaries are open, which is the limit"
@@ -136,19 +136,19 @@ class Summaries:
 
     def _add(self, contribution: Contribution) -> None:
         report, slot, at_us, values, attributes = contribution
-        page = self._change(slot)
-        if (one := page.get(slot)) is None:
+        page = self._page_to_change(slot)
+        if (current := page.get(slot)) is None:
             summary = Summary(report.id, 0, report.rule.new_pane())
             due_us = min(at_us - at_us % DUE_STEP_US + report.hold_us, slot[2])
-            one = page[slot] = OpenSummary(summary, self._privacy, due_us, at_us, attributes)
+            current = page[slot] = OpenSummary(summary, self._privacy, due_us, at_us, attributes)
             self.count += 1
         if at_us - self._heard_us.get(report.id, 0) > RECENT_US // 2:
-            self._heard_us[report.id], one.due_us = at_us, 0
-        self._due_us = min(self._due_us, one.due_us)
-        if at_us >= one.newest_us:
-            one.newest_us, one.attributes = at_us, attributes
-        one.summary.readings += 1
-        for partial, value in zip(one.summary.pane, values, strict=True):
+            self._heard_us[report.id], current.due_us = at_us, 0
+        self._due_us = min(self._due_us, current.due_us)
+        if at_us >= current.newest_us:
+            current.newest_us, current.attributes = at_us, attributes
+        current.summary.readings += 1
+        for partial, value in zip(current.summary.pane, values, strict=True):
             if value is None:
                 continue
             if isinstance(partial, Tally):
@@ -167,12 +167,12 @@ class Summaries:
 
     def close_before(self, reading: Reading, now_us: int, most: int) -> list[Reading]:
         """Close up to `most` of the summaries that must precede a reading. The caller must number them."""
-        found = self._contributions(reading, now_us) if self.count else ()
-        slots = [one.slot for one in found if one and one.report.needs_order and self._find(one.slot)]
+        contributions = self._contributions(reading, now_us) if self.count else ()
+        slots = [one.slot for one in contributions if one and one.report.needs_order and self._find(one.slot)]
         return [self._close(slot, reading.time_us) for slot in slots[:most]]
 
     def _close(self, slot: Slot, time_us: int) -> Reading:
-        one = self._change(slot).pop(slot)
+        one = self._page_to_change(slot).pop(slot)
         self.count -= 1
         self._outbox.count(SUMMARIES)
         one.summary.shift(-one.newest_us)
@@ -184,6 +184,6 @@ class Summaries:
     def _find(self, slot: Slot) -> OpenSummary | None:
         return self._pages[crc32(slot[1]) % PAGES].get(slot)
 
-    def _change(self, slot: Slot) -> Page:
+    def _page_to_change(self, slot: Slot) -> Page:
         self._changed.add(number := crc32(slot[1]) % PAGES)
         return self._pages[number]

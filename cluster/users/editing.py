@@ -90,7 +90,7 @@ def with_users(text: str, changed: Mapping[str, User], source: str) -> str:
         block = f"users:\n{_indented(lines, _column(root) + 2)}"
         after = _inserted(text, root, [f"users: {{{', '.join(lines)}}}" if root.flow_style else block])
     elif not users:
-        after = _first_users(text, root, former, lines)
+        after = _fill_empty_users(text, root, former, lines)
     else:
         after = _replaced(_inserted(text, former[1], lines) if lines else text, former[1], entries)
     wanted = users | {name: _plain(yaml.compose(entry, Loader=LOADER)) for name, entry in entries.items()}
@@ -144,8 +144,7 @@ def _find(node: Any, name: str) -> Any:
     return next((pair for pair in node.value if pair[0].value == name), None)
 
 
-def _first_users(text: str, root: Any, former: Any, lines: list[str]) -> str:
-    """Insert users into an empty `users:` section."""
+def _fill_empty_users(text: str, root: Any, former: Any, lines: list[str]) -> str:
     key, value = former
     begin, end = key.end_mark.index, _end(value)
     if root.flow_style:

@@ -225,12 +225,10 @@ def _last_members(node: Any) -> Any:
 
 
 def _objects_in(elements: list[Any]) -> list[Any]:
-    """Return the elements that are objects with members."""
     return [one for one in elements if one and (type(one) is tuple or type(one) is dict)]
 
 
 def _all_members(elements: list[Any]) -> Iterator[tuple[Any, Any]]:
-    """Return the members of all objects among the elements."""
     is_json = set(map(type, elements)) == {tuple}
     return chain.from_iterable(elements if is_json else map(_members_of, _objects_in(elements)))
 

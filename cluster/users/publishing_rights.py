@@ -28,6 +28,7 @@ from typing import Any, Final
 import msgspec
 
 from cluster.errors import NotPermittedError
+from cluster.language.covering import names_of
 from cluster.language.holds import conjunction_holds, normal_matches
 from cluster.language.normal import GeoAtom, NormalForm
 from cluster.mqtt.publishing import DIGEST_PREFIX, retained_key
@@ -404,9 +405,4 @@ def _same_as_text(one: Any, other: Any) -> bool:
 
 
 def _attributes_of(form: NormalForm) -> set[str]:
-    atoms = [atom for conjunction in form for atom in conjunction]
-    return {
-        name
-        for one in atoms
-        for name in ((one.latitude, one.longitude) if isinstance(one, GeoAtom) else (one.attribute,))
-    }
+    return {name for conjunction in form for atom in conjunction for name in names_of(atom)}

@@ -22,6 +22,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from cluster.conditions.definition import per_attributes
+from cluster.language.covering import names_of
 from cluster.language.holds import conjunction_holds
 from cluster.language.normal import (
     ABSENT,
@@ -49,14 +50,11 @@ from cluster.wire.results import (
 )
 
 NOTICES: Final = all_of((member_of("what", STATE_NOTICES), kind_test(SCOPE_ATTRIBUTE, "string")))
-"""A filter that matches the notices that a named rule has restarted or ended.
-
-These notices lack the attributes that roles test.
-"""
+"""Matches the notices that a condition has restarted or ended. They lack the attributes that roles test."""
 NAMED_MAX: Final = 3
 """Maximum number of conditions explained in one warning."""
 
-_FACTS: Final = reserved_names("")
+_RESERVED: Final = reserved_names("")
 _IS_NOTICE: Final = OneOf("what", STATE_NOTICES)
 
 
@@ -70,16 +68,13 @@ class ResultGrants:
         self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
         self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
         form: list[Conjunction] = []
-        """A filter that matches exactly the rule results that the user may see.
-
-        It is not normalised, so it cannot be indexed.
-        """
         for atoms in self._by_name:
-            form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _FACTS), _IS_NOTICE)]
+            form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _RESERVED), _IS_NOTICE)]
         for atoms in self._by_key:
             proof = [Pattern(PER_ATTRIBUTE, "contains", per_text(name)) for name in sorted(_tested(atoms))]
             form += [(*atoms, *proof), (*proof, _IS_NOTICE)]
         self.form: NormalForm = tuple(form)
+        """Matches exactly the results that the user may see. It is not normalised, so it cannot be indexed."""
 
     def covers(self, definition: Definition) -> bool:
         if definition.receives == self._receives:
@@ -122,10 +117,7 @@ class ResultGrants:
 
 
 def with_condition(name: str, restriction: str = "RESTRICTION") -> str:
-    """Return an example `receive` filter that gives a role access to one named rule's results.
-
-    `name` is the rule's name as a quoted literal.
-    """
+    """Return an example `receive` filter that grants the results of one condition. `name` is a quoted literal."""
     return f"({restriction}) and (missing condition or condition == {name})"
 
 
@@ -142,7 +134,7 @@ def unrestricted_grants(receive: NormalForm) -> list[str]:
     grant as intentional.
     """
     by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
-    restrictions = [_tested(atoms) - _FACTS for atoms in receive if atoms not in by_name]
+    restrictions = [_tested(atoms) - _RESERVED for atoms in receive if atoms not in by_name]
     found: list[str] = []
     for atoms in by_name if restrictions else ():
         tested = _tested(atoms)
@@ -161,8 +153,8 @@ def _grants_by_name(atom: AnyAtom) -> bool:
 def _can_be_key(atoms: Conjunction) -> bool:
     """Return whether these predicates could apply to a rule's grouping attributes (`per`)."""
     tested = _tested(atoms)
-    needs_nothing = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
-    return bool(atoms) and not needs_nothing and _FACTS.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)
+    needs_absence = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
+    return bool(atoms) and not needs_absence and _RESERVED.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)
 
 
 def _on_name(atoms: Conjunction) -> list[AnyAtom]:
@@ -170,8 +162,4 @@ def _on_name(atoms: Conjunction) -> list[AnyAtom]:
 
 
 def _tested(atoms: Conjunction) -> set[str]:
-    return {
-        name
-        for atom in atoms
-        for name in ((atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,))
-    }
+    return {name for atom in atoms for name in names_of(atom)}

@@ -76,12 +76,10 @@ def tree_of(text: str) -> Tree | None:
 
 def form_of(text: str) -> NormalForm:
     """Return the normal form of a filter without placeholders, `all` or `none`. Raises FilterError."""
+    if text == NONE:
+        return ()
     # Filled-in values can make the text longer than TEXT_LIMITS allow.
-    return (
-        ()
-        if text == NONE
-        else normal_form(tree_of_text("true" if text == ALL else text, WIDEST_LIMITS), DEFAULT_LIMITS)
-    )
+    return normal_form(tree_of_text("true" if text == ALL else text, WIDEST_LIMITS), DEFAULT_LIMITS)
 
 
 def check(text: str, conjunctions: int = CONJUNCTIONS) -> None:

@@ -128,7 +128,7 @@ def series_plot(facts: Facts, quantity: str) -> str:
         + below(each, height - 6, words, width)
         for each, words in _day_ticks(days[0].day, days[-1].day, x)
     ]
-    for run in _runs(days):
+    for run in _consecutive_runs(days):
         parts.append(band([(x(day.day.toordinal()), y(day.lowest), y(day.highest)) for day in run], "band"))
         parts.append(line([(x(day.day.toordinal()), y(day.mean)) for day in run], "curve"))
     above = -math.inf
@@ -158,8 +158,7 @@ def series_plot(facts: Facts, quantity: str) -> str:
     return picture(width, height, name, *parts)
 
 
-def _runs(days: Sequence[Day]) -> list[list[Day]]:
-    """Split the days into runs of consecutive dates."""
+def _consecutive_runs(days: Sequence[Day]) -> list[list[Day]]:
     keyed = groupby(enumerate(days), key=lambda pair: pair[1].day.toordinal() - pair[0])
     return [[day for _, day in run] for _, run in keyed]
 
@@ -198,22 +197,12 @@ def heat_map(facts: Facts, quantity: str) -> str:
         parts.append(text(left - 6, top + weekday * cell + 14, name, class_="tick", anchor="end"))
         for hour in range(24):
             mean = means.get((weekday, hour))
-            words = f"{name} {hour:02}:00 to {hour + 1:02}:00: " + (
-                "no reading" if mean is None else f"{number(mean)} {unit}"
-            )
+            value = "no reading" if mean is None else f"{number(mean)} {unit}"
+            words = f"{name} {hour:02}:00 to {hour + 1:02}:00: {value}"
             share = 0.5 if high == low or mean is None else (mean - low) / (high - low)
             fill = {"class_": "empty"} if mean is None else {"fill": ramp(share)}
-            parts.append(
-                tag(
-                    "rect",
-                    title(words),
-                    x=left + hour * cell,
-                    y=top + weekday * cell,
-                    width=cell - 1,
-                    height=cell - 1,
-                    **fill,
-                )
-            )
+            x, y = left + hour * cell, top + weekday * cell
+            parts.append(tag("rect", title(words), x=x, y=y, width=cell - 1, height=cell - 1, **fill))
     parts += [
         text(left + hour * cell + cell / 2, height - 8, f"{hour:02}", class_="tick", anchor="middle")
         for hour in range(0, 24, 3)
@@ -257,17 +246,8 @@ def delay_plot(facts: Facts) -> str:
         if one.phase == "during":
             start, end = at(one.start), at(one.end)
             words = f"{one.label}: {one.start:%H:%M:%S} to {one.end:%H:%M:%S} UTC"
-            parts.append(
-                tag(
-                    "rect",
-                    title(words),
-                    x=start,
-                    y=top,
-                    width=max(2.0, round(end - start, 2)),
-                    height=height - top - bottom,
-                    class_="transition",
-                )
-            )
+            size = {"width": max(2.0, round(end - start, 2)), "height": height - top - bottom}
+            parts.append(tag("rect", title(words), x=start, y=top, **size, class_="transition"))
             parts.append(text((start + end) / 2, top - 8, str(one.number), class_="tick", anchor="middle"))
     for kind in ("p50", "p95", "p99"):
         points = [(x((row.start - first).total_seconds() + half), y(max(getattr(row, kind), low))) for row in rows]
@@ -287,11 +267,7 @@ def delay_plot(facts: Facts) -> str:
     ]
     total = (last - first).total_seconds()
     for each in ticks(0, total, 8):
-        words = (
-            f"{first + timedelta(seconds=each):%H:%M:%S}"
-            if total < 172_800
-            else f"{first + timedelta(seconds=each):%d %b}"
-        )
+        words = format(first + timedelta(seconds=each), "%H:%M:%S" if total < 2 * 86_400 else "%d %b")
         parts.append(below(x(each), height - 8, words, width))
     return picture(width, height, "Delay from accepted to released over time, in milliseconds", *parts)
 

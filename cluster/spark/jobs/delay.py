@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 import msgspec
@@ -119,14 +119,7 @@ def transitions(
             label = f"view {before.epoch} to {now.epoch}" if own is None else (operations or ())[own][0]
             step = ClusterChange(len(found) + 1, label, before.epoch, now.epoch, now.first, end)
         if own is None:
-            step = ClusterChange(
-                step.number,
-                f"view {step.first_epoch} to {now.epoch}",
-                step.first_epoch,
-                now.epoch,
-                step.start,
-                step.end,
-            )
+            step = replace(step, label=f"view {step.first_epoch} to {now.epoch}")
         found.append(step)
         group = own
         last_release = max(last_release, now.last)

@@ -298,14 +298,8 @@ def add_up(parts: pa.Table) -> pa.Table:
         pc.and_(bound, pc.equal(grouped["name"], "first_us")), grouped["matches_min"], grouped["matches_sum"]
     )
     matches = pc.if_else(pc.and_(bound, pc.equal(grouped["name"], "last_us")), grouped["matches_max"], matches)
-    return pa.table(
-        {
-            "kind": grouped["kind"],
-            "name": grouped["name"],
-            "publications": grouped["publications_sum"],
-            "matches": matches,
-        }
-    )
+    columns = [grouped["kind"], grouped["name"], grouped["publications_sum"], matches]
+    return pa.table(columns, names=["kind", "name", "publications", "matches"])
 
 
 def write_summary(folder: Path, options: JobOptions) -> Summary | None:

@@ -64,10 +64,10 @@ def ordered(quantities: Iterable[str]) -> list[str]:
 def table(head: Sequence[Cell], rows: Iterable[str], *, key: str = "", caption: str = "") -> str:
     """Render a horizontally scrollable table. `rows` are complete `<tr>` elements."""
     names = "".join(f'<th scope="col"{_class(class_)}>{escape(words)}</th>' for class_, words in head)
-    said = f"<caption>{escape(caption)}</caption>" if caption else ""
-    own = f' id="{key}"' if key else ""
+    caption_tag = f"<caption>{escape(caption)}</caption>" if caption else ""
+    id_attribute = f' id="{key}"' if key else ""
     body = f"<thead><tr>{names}</tr></thead><tbody>{''.join(rows)}</tbody>"
-    return f'<div class="wide"><table{own}>{said}{body}</table></div>'
+    return f'<div class="wide"><table{id_attribute}>{caption_tag}{body}</table></div>'
 
 
 def row(*cells: Cell, first: str = "") -> str:
@@ -76,7 +76,7 @@ def row(*cells: Cell, first: str = "") -> str:
     return f"<tr>{first}{inside}</tr>"
 
 
-def _head(words: str) -> str:
+def _row_header(words: str) -> str:
     return f'<th scope="row">{escape(words)}</th>'
 
 
@@ -108,18 +108,18 @@ def _summary(facts: Facts) -> str:
         (_heading(facts.nouns), f"{stations}", f"{len(facts.quantities)} quantities"),
     ]
     for each in _sets(facts):
-        wrong = charts.exceeded(facts.compliance, each)
+        exceeded = charts.exceeded(facts.compliance, each)
         assessed = {one.station for one in facts.compliance if one.set == each}
-        cards.append((each, f"{len(wrong)} of {len(assessed)}", f"{facts.nouns} with a limit exceeded"))
+        cards.append((each, f"{len(exceeded)} of {len(assessed)}", f"{facts.nouns} with a limit exceeded"))
     if facts.ranges:
         minutes, count = sum(one.minutes_outside for one in facts.ranges), sum(one.excursions for one in facts.ranges)
         cards.append(("Minutes out of range", _minutes(minutes), f"in {count:,} excursion{'s' * (count != 1)}"))
     if facts.summary is not None:
-        said = facts.summary
-        rate = f"{said.publications_per_second:,.0f} a second over {said.seconds:,.0f} s"
-        share = f"{100 * said.matched_share:.3g} % matched, by {said.subscriptions_seen:,} subscriptions"
-        cards.append(("Publications", f"{said.publications:,}", rate))
-        cards.append(("Matches per publication", number(said.matches_per_publication.mean), share))
+        summary = facts.summary
+        rate = f"{summary.publications_per_second:,.0f} a second over {summary.seconds:,.0f} s"
+        share = f"{100 * summary.matched_share:.3g} % matched, by {summary.subscriptions_seen:,} subscriptions"
+        cards.append(("Publications", f"{summary.publications:,}", rate))
+        cards.append(("Matches per publication", number(summary.matches_per_publication.mean), share))
     if facts.delays:
         longest = f"longest {number(max(one.max for one in facts.delays))} ms"
         cards.append(("Delay in the cluster, median", f"{number(_median(facts))} ms", longest))
@@ -142,8 +142,8 @@ def _median(facts: Facts) -> float:
 
 
 def _sets(facts: Facts) -> list[str]:
-    there = {one.set for one in facts.compliance}
-    return [each for each in dict.fromkeys(limit.set for limit in facts.limits.limits) if each in there]
+    assessed = {one.set for one in facts.compliance}
+    return [each for each in dict.fromkeys(limit.set for limit in facts.limits.limits) if each in assessed]
 
 
 def _maps(facts: Facts) -> str:
@@ -151,7 +151,7 @@ def _maps(facts: Facts) -> str:
     for each in _sets(facts):
         picture = charts.station_map(facts, each)
         if picture:
-            drawn.append(_figure(f"map-{_key(each)}", picture, each))
+            drawn.append(_figure(f"map-{_slug(each)}", picture, each))
     if not drawn:
         return ""
     keys = "".join(f'<span><i class="dot {kind}"></i>{words}</span>' for _, kind, words in GRADES)
@@ -172,7 +172,7 @@ def _station_table(facts: Facts) -> str:
     for one in facts.stations:
         words = ["<br>".join(escape(charts.what_of(each)) for each in wrong[set_].get(one.name, ())) for set_ in sets]
         cells = [("", each or "–") for each in words]
-        rows.append(row(("n", f"{one.readings:,}"), *cells, first=_head(one.name)))
+        rows.append(row(("n", f"{one.readings:,}"), *cells, first=_row_header(one.name)))
     return table([("", _heading(facts.noun)), ("n", "Readings"), *(("", each) for each in sets)], rows)
 
 
@@ -201,7 +201,7 @@ def _ranges(facts: Facts) -> str:
                 *(("n", escape(_minutes(each))) for each in minutes),
                 ("n", f"{one.excursions:,}"),
                 *(("n", number(each, 4)) for each in (one.lowest, one.highest)),
-                first=_head(one.station),
+                first=_row_header(one.station),
             )
         )
     numbers = ("Minutes out of range", "Above", "Below", "Within", "Without data", "Excursions", "Lowest", "Highest")
@@ -221,7 +221,7 @@ def _excursions(facts: Facts) -> str:
             ("", f"{one.start:%Y-%m-%d %H:%M:%S}"),
             ("n", escape(_minutes(one.minutes))),
             ("n", f"{number(one.peak, 4)} {escape(one.unit)}"),
-            first=_head(one.station),
+            first=_row_header(one.station),
         )
         for one in facts.excursions
     ]
@@ -236,23 +236,23 @@ def _excursions(facts: Facts) -> str:
 
 
 def _limits(facts: Facts) -> str:
-    found: dict[str, list[Compliance]] = {}
+    by_limit: dict[str, list[Compliance]] = {}
     for one in facts.compliance:
         if one.averaging != "reading":
-            found.setdefault(one.limit, []).append(one)
-    rows = [_limit_row(limit, found[limit.name]) for limit in facts.limits.limits if limit.name in found]
+            by_limit.setdefault(one.limit, []).append(one)
+    rows = [_limit_row(limit, by_limit[limit.name]) for limit in facts.limits.limits if limit.name in by_limit]
     head = [("", "Limit"), ("", "Mean over"), ("n", "Value"), ("", "Verdict"), ("", f"Worst {facts.noun}")]
     head += [("n", "Times there"), ("n", "Time beyond there"), ("n", "Worst mean")]
     return table(head, rows) if rows else ""
 
 
-def _limit_row(limit: Limit, found: Sequence[Compliance]) -> str:
-    worst = max(found, key=lambda one: (one.exceedances, limit.excess(one.peak)))
-    broken = {one.station for one in found if not one.kept}
+def _limit_row(limit: Limit, results: Sequence[Compliance]) -> str:
+    worst = max(results, key=lambda one: (one.exceedances, limit.excess(one.peak)))
+    broken = {one.station for one in results if not one.kept}
     yearly = limit.averaging == "year"
     if broken:
-        verdict, kind = f"exceeded at {len(broken)} of {len({one.station for one in found})}", "bad"
-    elif not any(one.complete for one in found):
+        verdict, kind = f"exceeded at {len(broken)} of {len({one.station for one in results})}", "bad"
+    elif not any(one.complete for one in results):
         verdict, kind = ("year incomplete" if yearly else "kept so far"), "unknown"
     else:
         verdict, kind = "kept", "good"
@@ -266,7 +266,7 @@ def _limit_row(limit: Limit, found: Sequence[Compliance]) -> str:
         ("n", times),
         ("n", above),
         ("n", number(worst.peak)),
-        first=_head(limit.name),
+        first=_row_header(limit.name),
     )
 
 
@@ -279,7 +279,7 @@ def _episodes(facts: Facts) -> str:
             ("", f"{one.start:%Y-%m-%d %H:%M}"),
             ("n", f"{one.hours:,} h"),
             ("n", f"{number(one.peak)} {escape(one.unit)}"),
-            first=_head(one.station),
+            first=_row_header(one.station),
         )
         for one in facts.episodes
     ]
@@ -295,7 +295,7 @@ def _episodes(facts: Facts) -> str:
 
 def _series(facts: Facts) -> str:
     drawn = [
-        _figure(f"series-{_key(quantity)}", charts.series_plot(facts, quantity), _with_unit(facts, quantity))
+        _figure(f"series-{_slug(quantity)}", charts.series_plot(facts, quantity), _with_unit(facts, quantity))
         for quantity in ordered(facts.days)
     ]
     if not drawn:
@@ -308,7 +308,7 @@ def _series(facts: Facts) -> str:
 
 def _heat_maps(facts: Facts) -> str:
     drawn = [
-        _figure(f"week-{_key(quantity)}", charts.heat_map(facts, quantity), _with_unit(facts, quantity))
+        _figure(f"week-{_slug(quantity)}", charts.heat_map(facts, quantity), _with_unit(facts, quantity))
         for quantity in ordered(facts.hours)[:HEAT_MAPS]
     ]
     if not drawn:
@@ -330,7 +330,7 @@ def _top(facts: Facts) -> str:
             )
             for one in facts.highest[quantity]
         ]
-        tables.append(table(head, rows, key=f"top-{_key(quantity)}", caption=_with_unit(facts, quantity)))
+        tables.append(table(head, rows, key=f"top-{_slug(quantity)}", caption=_with_unit(facts, quantity)))
     return f'<div class="tops">{"".join(tables)}</div>' if tables else ""
 
 
@@ -375,5 +375,5 @@ def _figure(key: str, picture: str, caption: str) -> str:
     return f'<figure id="{key}"><figcaption>{escape(caption)}</figcaption>{picture}</figure>'
 
 
-def _key(words: str) -> str:
+def _slug(words: str) -> str:
     return "".join(each if each.isalnum() else "-" for each in words.lower())

@@ -1,8 +1,11 @@
 """Keeps a table's aggregates equal to those of its rows, without a Spark job.
 
-New rows are merged into their windows. Any other change marks a range of windows as stale, and the following rounds
-compute them again from the rows: a change by another program, a rebuild, other settings, or an upgrade. Windows whose
-rows have expired are never computed again.
+`source` is the table of rows, and `target` is its table of aggregates for one period. A *window* is one row of
+`target`. New rows are merged into their windows. Any other change (by another program, a rebuild, new settings or an
+upgrade) marks a time range as *stale*, and the following rounds recompute its windows from the rows.
+
+Aggregates can outlive their rows. Windows before the *border* may have lost rows to the retention, so recomputing never
+replaces their values. "Format 1" is the older storage format (`state.FORMAT`), which had fewer columns.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 
 def is_current(source: Table, target: Table, settings: TableSettings) -> bool:
-    settings = _in_force(source, target, settings)
+    settings = _effective_settings(source, target, settings)
     if not target.exists or target.state.definition != _definition(source.state, settings):
         return False
     return target.state.batch >= source.state.batch and not target.state.stale
@@ -42,14 +45,14 @@ def update(
     source: Table, target: Table, settings: TableSettings, period: Period, rows_max: int, report: Callable[[str], None]
 ) -> None:
     """Add the new rows, compute the stale windows of about `rows_max` rows, and delete the expired windows."""
-    settings = _in_force(source, target, settings)
+    settings = _effective_settings(source, target, settings)
     if not target.refresh():
         target.reset(AGGREGATE, State(generation=secrets.token_hex(8), definition={}))
     draft = Draft(target, expires=settings.aggregates_retention_s is not None)
     old = _definition(source.state, settings) | target.state.definition
     grid = Grid(period, old["timezone"], old["stamps"], target.state.former)
     scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
-    state = _planned(scanner, draft)
+    state = _mark_stale(scanner, draft)
     if state.batch > source.state.batch:  # another process is ahead of this one
         return
     # A published table of format 1 gains columns only at a rebuild, so that its rows equal what subscribers received.
@@ -60,18 +63,19 @@ def update(
     draft.delete(low := expiry_us(settings, settings.aggregates_retention_s, time.time()))
     if state.batch < source.state.batch:
         for new, _ in scanner.scan([low, END_US], after=state.batch):
-            draft.put(_with_new(scanner, draft.find(new), new, state.batch))
+            draft.put(_merge_new_rows(scanner, draft.find(new), new, state.batch))
+    # Recompute the oldest stale ranges first. Whatever exceeds `rows_max` stays stale for the next round.
     stale = []
     border, rows_max = _intact_from(scanner, draft, state), rows_max + scanner.rows_read
     for first, last in sorted(state.stale):
         low, high = max(low, grid.floor(first)), grid.ceiling(last + 1)
         for windows, stored, end in _recomputed(scanner, draft, low, high) if scanner.rows_read < rows_max else ():
-            # Before the border, the rows can only fill an empty period, or the columns that a window lacks. Any other
-            # period may already count them under a former key.
+            # Before the border, a recomputed window is used only if nothing is stored for its period, or to fill the
+            # columns that format 1 lacks. A stored period may already count the same rows under a former key.
             same, is_new = aligned(stored, windows), ~np.isin(windows[START], stored[START])
-            is_whole = is_new | (np.isnan(same["first"]) & (same["readings"] == windows["readings"]))
-            gone = stored[~among(stored, windows) & (stored[START] >= border)]
-            draft.put(windows[is_whole | (windows[START] >= border)], gone)
+            is_usable = is_new | (np.isnan(same["first"]) & (same["readings"] == windows["readings"]))
+            deleted = stored[~among(stored, windows) & (stored[START] >= border)]
+            draft.put(windows[is_usable | (windows[START] >= border)], deleted)
             low = end
             if scanner.rows_read >= rows_max:
                 break
@@ -83,40 +87,39 @@ def update(
 
 def erase(target: Table, key: str) -> int:
     """Delete all windows of a key, also those whose rows have expired, and return their number."""
-    state = _with_foreign(target)
+    state = _mark_foreign_changes(target)
     draft = Draft(target)
     count = draft.delete(key=key)
     draft.commit(state)
     return count
 
 
-def _in_force(source: Table, target: Table, settings: TableSettings) -> TableSettings:
+def _effective_settings(source: Table, target: Table, settings: TableSettings) -> TableSettings:
     """A table of format 1 keeps its UTC hours, on which its queries and subscribers may rely."""
     return replace(settings, timezone="UTC") if source.state.is_released and target.name.endswith("_1h") else settings
 
 
 def _definition(source: State, table: TableSettings) -> dict[str, str]:
-    """Return what decides the aggregates. Format 1 recorded less, so all its windows become stale."""
+    """Return the settings that the aggregates depend on. Format 1 recorded fewer, so its windows all become stale."""
     grid = {"timezone": table.timezone, "stamps": table.stamps}
     others = {"fallback": str(table.fallback is not False), "retention": str(table.aggregates_retention_s)}
     return {"source": source.generation, **grid, **others}
 
 
-def _with_foreign(target: Table) -> State:
-    """Return the state, with the windows that another program has changed marked as stale."""
+def _mark_foreign_changes(target: Table) -> State:
     state, ranges = target.state, target.changed_ranges() if target.is_foreign else []
     return replace(state, stale=state.stale + ranges, changes=noted(state.changes, target.version + 1, ranges))
 
 
-def _planned(scanner: Scanner, draft: Draft) -> State:
-    """Return the state, with all that new rows do not explain marked as stale. `scanner` has the old grid."""
+def _mark_stale(scanner: Scanner, draft: Draft) -> State:
+    """Return the target's state, with every change except new rows marked as stale. `scanner` has the old grid."""
     source, target, settings, old = scanner.table, draft.table, scanner.settings, scanner.grid
-    state, definition = _with_foreign(target), _definition(source.state, settings)
+    state, definition = _mark_foreign_changes(target), _definition(source.state, settings)
     if state.definition == definition:
         changes = [one for one in source.state.changes if one.batch > state.batch]
         if any(max(one.first_us, BEGIN_US) < _intact_from(scanner, draft, state) for one in changes):
             logger.warning("table %s: windows whose rows have expired do not follow changes of older rows", target.name)
-        shift = settings.stamps == "end"
+        shift = settings.stamps == "end"  # one microsecond, as in `Grid.moments`
         ranges = [(max(one.first_us - shift, BEGIN_US), max(one.last_us, BEGIN_US)) for one in changes]
         return replace(state, stale=state.stale + ranges)
     if state.definition.get("source") != source.state.generation:
@@ -163,7 +166,7 @@ def _recomputed(
                 low = end
 
 
-def _with_new(scanner: Scanner, old: Windows, new: Windows, done: int) -> Windows:
+def _merge_new_rows(scanner: Scanner, old: Windows, new: Windows, done: int) -> Windows:
     """Merge the aggregates of the batches after `done` into the stored ones.
 
     A late reading between two others changes the steps there. The rows around it are aggregated with and without the
@@ -185,6 +188,7 @@ def _with_new(scanner: Scanner, old: Windows, new: Windows, done: int) -> Window
             for upto in (done, np.inf)
         )
         windows["_resets"][late] = stored["_resets"] - before["_resets"] + after["_resets"]
+        # The correction is exact once the scan includes the neighbouring reading, or the window's end, on each side.
         has_earlier = (after["_first_time"] < added["_first_time"]) | (lows[places] <= both["_first_time"])
         has_later = (after["_last_time"] > added["_last_time"]) | (highs[places] >= both["_last_time"])
         late = late[~(has_earlier & has_later)]

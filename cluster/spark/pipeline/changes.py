@@ -34,7 +34,7 @@ class Published(msgspec.Struct):
     """How far a table of aggregates has been published to the broker."""
 
     instance: int
-    """It lasts across batches, because the broker and its subscribers keep state for every instance."""
+    """The publisher instance. All batches share it, because the broker and its subscribers keep state for each one."""
     next_sequence: int = 1
     done: Position | None = None
     pending: Position | None = None
@@ -50,11 +50,11 @@ class Changes(NamedTuple):
     paths: list[str]
     after: int
     replaced_us: tuple[int, int] | None
-    """An inclusive range of `start`, to which the same applies as to the table with `is_whole`."""
+    """An inclusive range of `start` whose rows are all included, so the consumer must delete its other rows there."""
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yield each changed row once, with the public columns of its file. The order is the same in every call."""
-        low, high = self.replaced_us or (1, 0)
+        low, high = self.replaced_us or (1, 0)  # an empty range
         for path in self.paths:
             file = pq.ParquetFile(io.BytesIO(self.lake.read(path)), coerce_int96_timestamp_unit="us")
             names = [one for one in file.schema_arrow.names if one in AGGREGATE and not one.startswith("_")]

@@ -16,9 +16,9 @@ from cluster.wire.results import HIDDEN
 Columns = dict[str, str]
 """The names of Delta Lake's types, by column."""
 Sources = dict[str, str]
-"""The attribute of each column that is not named after it. A derived column has DERIVED and its setting's name."""
+"""Maps a column to its attribute, if their names differ. A derived column maps to DERIVED + its name in `derive`."""
 Shape = dict[str, set[str]]
-"""For each attribute of some rows, the log's maps that have it, and NUMERALS if it occurs as numeric text."""
+"""The attributes of a batch, each with the MAPS in which it occurs, plus NUMERALS if it occurs as numeric text."""
 
 TIME, BATCH, RESCUED = "time", "_batch", "_rescued"
 START, VERSION = "start", "version"
@@ -43,7 +43,9 @@ NUMBERS_MAX = 1000
 """A table with ATTRIBUTES_MAX columns still adds numeric ones, up to this total."""
 NAME_MAX = 255
 MAPS = {"numbers": "double", "integers": "double", "flags": "boolean", "strings": "string"}
-"""The type of a new column, by the first of these maps that has its attribute, so that "n/a" does not make it text."""
+"""The log stores attributes in these map columns, by type. The first map that has an attribute decides the type of
+its new column, so that an occasional "n/a" among numbers does not make the column text.
+"""
 NUMERALS, DERIVED = "numerals", HIDDEN
 
 # These regular expressions must mean the same in Spark (Java) and in PyArrow (RE2).
@@ -90,20 +92,20 @@ class Layout:
 
     def with_found(self, shape: Shape, table: TableSettings) -> Layout:
         """Give each new attribute a column, and a numeric one to each attribute that has its first number."""
-        found, skipped = Layout(self.columns, self.sources), {table.time, *declared(table)}
+        layout, skipped = Layout(self.columns, self.sources), {table.time, *declared(table)}
         for name in sorted(shape, key=lambda one: not _is_legal(one)):  # so that `a b` does not take the name of `a_b`
             if name in skipped or name.startswith(HIDDEN) or name in CHANGE_ATTRIBUTES or len(name) > NAME_MAX:
                 continue
             kinds = [kind for one, kind in MAPS.items() if one in shape[name]]
-            count = len(found.columns) - len(FIXED)
-            if name not in found.held and count < ATTRIBUTES_MAX:
-                found.add(name, kinds[0])
+            count = len(layout.columns) - len(FIXED)
+            if name not in layout.held and count < ATTRIBUTES_MAX:
+                layout.add(name, kinds[0])
             is_numeric = "double" in kinds or (NUMERALS in shape[name] and name not in FALLBACKS)
             if is_numeric and (count < NUMBERS_MAX or name in FALLBACKS):
-                found.add(name, "double")
+                layout.add(name, "double")
             if name in FALLBACKS and "string" in kinds:
-                found.add(name, "string")
-        return found
+                layout.add(name, "string")
+        return layout
 
 
 def attributes_of(columns: Mapping[str, str]) -> Columns:
@@ -134,8 +136,8 @@ def with_declared(columns: Columns, table: TableSettings) -> Columns:
 
 def clashing(columns: Columns, table: TableSettings, sources: Sources) -> list[str]:
     """Return the `columns` settings whose type differs from the type of the attribute's oldest column."""
-    firsts = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).held.items()}
-    return [f"columns.{name}" for name, kind in declared(table).items() if firsts.get(name, kind) != kind]
+    oldest_types = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).held.items()}
+    return [f"columns.{name}" for name, kind in declared(table).items() if oldest_types.get(name, kind) != kind]
 
 
 def rebuilt(columns: Columns, table: TableSettings, sources: Sources) -> Layout:
@@ -151,5 +153,5 @@ def _is_legal(name: str) -> bool:
 
 
 def _folded(name: str) -> str:
-    """Return the same for all names that Java or Rust take as equal without case, such as µ and Greek mu."""
+    """Fold case so that names which Java or Rust consider equal, such as µ and Greek mu, get the same result."""
     return name.upper().casefold().replace("\N{COMBINING DOT ABOVE}", "")

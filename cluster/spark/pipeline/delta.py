@@ -56,7 +56,7 @@ PROPERTIES = {
 ROW_GROUP_BYTES = 4 * 2**20
 """Readers skip whole row groups, so this is about what a query for one key and hour reads of a file."""
 
-_ANY = (-(2**63), 2**63 - 1)
+_UNBOUNDED = (-(2**63), 2**63 - 1)
 _RANDOM_BITS = 28
 """The name of a copy has the version and these bits, so that the loser of a race does not replace the winner's."""
 _FOLDER = "data-"
@@ -139,7 +139,8 @@ class Table:
         return True
 
     def is_latest(self) -> bool:
-        return not self._has(self.version + 1) and self._has(self.version)  # log cleanup may have deleted both
+        # Log cleanup may have deleted the next version, but then it has deleted this one too.
+        return not self._has_version(self.version + 1) and self._has_version(self.version)
 
     def close(self) -> None:
         """Discard the loaded version, so that the next `refresh` reads the table from its storage."""
@@ -157,10 +158,10 @@ class Table:
     def files(self) -> list[DataFile]:
         self.check()
         if self._files is None:
-            listed = _listed(self.delta, self.columns)
+            listed = _list_files(self.delta, self.columns)
             # Without statistics, a file would seem to have new rows in every round.
-            known = (_ANY[0], self.state.batch if BATCH in self.columns else self.version)
-            listed = [replace(one, serials=known) if one.serials == _ANY else one for one in listed]
+            known = (_UNBOUNDED[0], self.state.batch if BATCH in self.columns else self.version)
+            listed = [replace(one, serials=known) if one.serials == _UNBOUNDED else one for one in listed]
             self._files = [one if one.rows else replace(one, rows=self._footer(one).num_rows) for one in listed]
         return list(self._files)
 
@@ -171,9 +172,9 @@ class Table:
             if not any(one[kind]["dataChange"] for one in actions for kind in ("add", "remove") if one.get(kind)):
                 return []
             uri, options = delta_location(self.lake, self.name)
-            before = _listed(DeltaTable(uri, version=self._own_version, storage_options=options), self.columns)
+            before = _list_files(DeltaTable(uri, version=self._own_version, storage_options=options), self.columns)
         except (FileNotFoundError, DeltaError):  # the log has been cleaned up
-            return [_ANY]
+            return [_UNBOUNDED]
         old, new = ({(one.path, one.times_us) for one in files} for files in (before, self.files()))
         return sorted({times_us for _, times_us in old ^ new})
 
@@ -186,21 +187,20 @@ class Table:
         schema = StructType.fromJson(self._schema(columns or self.columns))
         return storage.read([f"{self.name}/{one.path}" for one in files], schema)
 
-    def write(
-        self, storage: SparkStorage, rows: DataFrame, file_rows: int = 0
-    ) -> list[tuple[DataFile, pq.FileMetaData]]:
+    def write(self, storage: SparkStorage, rows: DataFrame) -> list[DataFile]:
         """Write files into a new folder of the table, without committing them."""
         folder = f"{self.name}/{_FOLDER}{secrets.token_hex(8)}"
-        written = storage.write(rows, folder, maxRecordsPerFile=file_rows, **_WRITING)
+        written = storage.write(rows, folder, maxRecordsPerFile=0, **_WRITING)
         files, now_ms = [], time.time_ns() // 10**6
         for path, size, footer in written:
             if not footer.num_rows:
                 self.lake.remove(path)
                 continue
             paths = [footer.schema.column(one).path for one in range(footer.num_columns)]
-            ranges, nulls = zip(*(_range(footer, paths.index(one)) for one in _ranged(paths)), strict=True)
+            indexes = map(paths.index, _statistics_columns(paths))
+            ranges, nulls = zip(*(_range_and_nulls(footer, index) for index in indexes), strict=True)
             inside = path.removeprefix(f"{self.name}/")
-            files.append((DataFile(inside, size, footer.num_rows, now_ms, ranges[0], ranges[1], nulls), footer))
+            files.append(DataFile(inside, size, footer.num_rows, now_ms, ranges[0], ranges[1], nulls))
         return files
 
     def open(self, file: DataFile) -> pq.ParquetFile:
@@ -218,10 +218,9 @@ class Table:
             rows, sink, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
         )
         self._write_file(path, data := sink.getvalue().to_pybytes())
-        ranged = (rows[one].cast(pa.int64()).to_numpy() for one in _ranged(self.columns))
-        return DataFile(
-            path, len(data), len(rows), time.time_ns() // 10**6, *((int(one.min()), int(one.max())) for one in ranged)
-        )
+        ranged = (rows[one].cast(pa.int64()).to_numpy() for one in _statistics_columns(self.columns))
+        times_us, serials = ((int(column.min()), int(column.max())) for column in ranged)
+        return DataFile(path, len(data), len(rows), time.time_ns() // 10**6, times_us, serials)
 
     def reset(
         self, columns: Columns, state: State, pending: Sequence[DataFile] = (), added: Sequence[DataFile] = ()
@@ -238,15 +237,15 @@ class Table:
         uri, options = delta_location(self.lake, self.name)
         if isinstance(self.lake, LocalDisk):
             os.makedirs(uri, exist_ok=True)
-            found = {os.path.relpath(f"{folder}/{name}", uri) for folder, _, names in os.walk(uri) for name in names}
+            existing = {os.path.relpath(f"{folder}/{name}", uri) for folder, _, names in os.walk(uri) for name in names}
         else:
-            found = {path.removeprefix(f"{self.name}/") for path in self.lake.versions(self.name)}
-        others = [path for path in found - {one.path for one in pending} if not _COMMIT_DRAFT.fullmatch(path)]
-        if others and not self._has(0):  # if another process has just created the table, the commit reports that
+            existing = {path.removeprefix(f"{self.name}/") for path in self.lake.versions(self.name)}
+        others = [path for path in existing - {one.path for one in pending} if not _COMMIT_DRAFT.fullmatch(path)]
+        if others and not self._has_version(0):  # if another process has just created it, the commit reports that
             remedy = "move them away, give the table another name, or change pipeline.to"
             raise SparkError(f"{uri} has files, such as {min(others)}, but no Delta table; {remedy}")
-        given: dict[str, Any] = {"name": self.name, "configuration": _properties(columns), "storage_options": options}
-        self._commit(state, lambda how: create_table_with_add_actions(uri, schema, [], **given, **how))
+        kwargs: dict[str, Any] = {"name": self.name, "configuration": _properties(columns), "storage_options": options}
+        self._commit(state, lambda how: create_table_with_add_actions(uri, schema, [], **kwargs, **how))
 
     def add_columns(self, columns: Columns, state: State | None = None) -> None:
         if new := {name: kind for name, kind in columns.items() if name not in self.columns}:
@@ -286,7 +285,7 @@ class Table:
         Args:
             kept: A version that must stay readable, however old it is.
         """
-        older = [kept] if kept is not None and kept < self.version and self._has(kept) else None
+        older = [kept] if kept is not None and kept < self.version and self._has_version(kept) else None
         # Without `dry_run`, deltalake would add two commits that lack the pipeline's state, so delete the files here.
         for path in self.delta.vacuum(dry_run=True, full=True, keep_versions=older):
             if _OWN_FILE.fullmatch(path):  # deltalake lists every file that the table does not use
@@ -308,14 +307,14 @@ class Table:
         if self.exists and not self.is_latest():
             raise ConflictError(self.name)
         version, encoded = self.version + 1, msgspec.json.encode(state)
-        marks = [Transaction(APPLICATION, version), Transaction(COPIES, self._write_copy(version, encoded))]
+        transactions = [Transaction(APPLICATION, version), Transaction(COPIES, self._write_copy(version, encoded))]
         notes[APPLICATION] = encoded.decode()
-        properties = CommitProperties(notes, max_commit_retries=0, app_transactions=marks)
+        properties = CommitProperties(notes, max_commit_retries=0, app_transactions=transactions)
         try:
             commit({"commit_properties": properties})
         except DeltaError as error:
             self.close()
-            if not self._has(version):
+            if not self._has_version(version):
                 raise
             raise ConflictError(self.name) from error
         self._sync(version)
@@ -375,10 +374,10 @@ class Table:
             for file in (commit, commit.with_suffix(".checkpoint.parquet"), commit.with_name("_last_checkpoint")):
                 with contextlib.suppress(FileNotFoundError), open(file, "rb") as opened:
                     os.fsync(opened.fileno())
-            for folder in commit.parents[: 1 if version else 3]:
+            for folder in commit.parents[: 1 if version else 3]:  # the first commit also creates the folders
                 sync_folder(folder)
 
-    def _has(self, version: int) -> bool:
+    def _has_version(self, version: int) -> bool:
         return self.lake.size(self._commit_path(version)) >= 0
 
     def _commit_path(self, version: int) -> str:
@@ -388,7 +387,7 @@ class Table:
         return [AddAction(one.path, one.size, {}, one.written_ms, changes_data, self._statistics(one)) for one in files]
 
     def _statistics(self, file: DataFile) -> str:
-        timed, serial = _ranged(self.columns)
+        timed, serial = _statistics_columns(self.columns)
         lows: dict[str, object] = {serial: file.serials[0]}
         highs: dict[str, object] = {serial: file.serials[1]}
         if file.times_us[0] >= YEAR_1_S * 10**6:
@@ -413,34 +412,33 @@ class Table:
         return Schema.from_json(msgspec.json.encode(self._schema(columns)).decode())
 
 
-def _ranged(columns: Collection[str]) -> tuple[str, str]:
-    """Return the two columns whose range is recorded for each file."""
+def _statistics_columns(columns: Collection[str]) -> tuple[str, str]:
     return (TIME, BATCH) if BATCH in columns else (START, VERSION)
 
 
 def _properties(columns: Columns) -> dict[str, str]:
-    return PROPERTIES | {"delta.dataSkippingStatsColumns": ",".join(_ranged(columns))}
+    return PROPERTIES | {"delta.dataSkippingStatsColumns": ",".join(_statistics_columns(columns))}
 
 
-def _listed(delta: DeltaTable, columns: Columns) -> list[DataFile]:
+def _list_files(delta: DeltaTable, columns: Columns) -> list[DataFile]:
     actions = pa.table(delta.get_add_actions(flatten=True))
 
     def ranges(column: str) -> list[tuple[int, int]]:
         if f"min.{column}" not in actions.column_names:
-            return [_ANY] * len(actions)
+            return [_UNBOUNDED] * len(actions)
         lows, highs = (actions[f"{end}.{column}"].cast(pa.int64()) for end in ("min", "max"))
-        return list(zip(lows.fill_null(_ANY[0]).to_pylist(), highs.fill_null(_ANY[1]).to_pylist(), strict=True))
+        lows, highs = lows.fill_null(_UNBOUNDED[0]), highs.fill_null(_UNBOUNDED[1])
+        return list(zip(lows.to_pylist(), highs.to_pylist(), strict=True))
 
     paths = map(unquote, actions["path"].to_pylist())
     numbers = (actions[one].fill_null(0).to_pylist() for one in ("size_bytes", "num_records", "modification_time"))
-    times_us, serials = map(ranges, _ranged(columns))
+    times_us, serials = map(ranges, _statistics_columns(columns))
     if BATCH in columns:  # other programs round the maximum down to milliseconds
-        times_us = [(low, min(high + 999, _ANY[1])) for low, high in times_us]
+        times_us = [(low, min(high + 999, _UNBOUNDED[1])) for low, high in times_us]
     return list(map(DataFile, paths, *numbers, times_us, serials))
 
 
-def _range(footer: pq.FileMetaData, place: int) -> tuple[tuple[int, int], int]:
-    """Return the range of a column, and its number of nulls."""
+def _range_and_nulls(footer: pq.FileMetaData, place: int) -> tuple[tuple[int, int], int]:
     groups = [footer.row_group(one).column(place).statistics for one in range(footer.num_row_groups)]
     ends = [end for one in groups if one.has_min_max for end in (one.min_raw, one.max_raw)] or [0]
     return (min(ends), max(ends)), sum(one.null_count for one in groups)

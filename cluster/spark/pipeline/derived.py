@@ -18,7 +18,7 @@ from cluster.errors import SparkError
 from cluster.spark.pipeline.columns import TIME, Columns, declared
 
 FAILED_PREFIX, FAILED = "derive.", "failed"
-"""The start of the name, and the value, of the entry in `_rescued` for an expression that has failed for a row."""
+"""If an expression fails for a row, the row's `_rescued` map gets the entry `derive.<name>: failed`."""
 
 
 def inputs_of(expression: str, table: TableSettings) -> Columns:
@@ -37,7 +37,7 @@ def _words(expression: str) -> list[str]:
 
 
 def corrected(table: TableSettings) -> set[str]:
-    """Return the attributes from which a column of the same name is derived, which replaces them in the aggregates."""
+    """Return the attributes that are derived from themselves, as in `temp: temp - 2`. Aggregates use the new value."""
     return {name for name, expression in table.derive.items() if name in inputs_of(expression, table)}
 
 
@@ -78,7 +78,7 @@ def derived_type(spark: SparkSession, table: TableSettings, name: str) -> str:
 
 
 def guarded(expression: str, kind: str) -> tuple[str, str]:
-    """Return SQL for an expression's value, which is null if it fails or is not finite, and for whether that is so."""
+    """Return SQL for (the expression's value, whether it failed). An error or a non-finite result gives null."""
     # Spark has no general `try`, but `try_to_binary` catches its argument's errors too. The condition is always true,
     # and keeps the optimizer from evaluating common parts beforehand. "=" marks a result that is not null.
     tried = (

@@ -1,4 +1,8 @@
-"""The next version of a table of aggregates, in which only the files with changed windows are written again."""
+"""Prepares the next version of a table of aggregates, and rewrites only the files whose windows change.
+
+`put` and `delete` write new files, which readers see only after `commit`. A window's `increase` includes the step from
+the previous window of its series (see `windows.py`), so storing one window can also change the next.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ CACHED_FILES = 24
 _ORDERED = ("first", "last", "increase", "_first_time", "_last_time", "_resets")
 """The columns that format 1 lacks. They stay null in a window whose rows were deleted before the upgrade."""
 _SERIES_IN: WeakKeyDictionary[Table, dict[DataFile, Integers]] = WeakKeyDictionary()
-"""Hashes of the series in each file that was read, or every new device would cause a search through all files."""
+"""Hashes of the series in each file seen so far. Without them, every new device would cause a search of all files."""
 
 
 class Draft:
@@ -73,7 +77,7 @@ class Draft:
         # A row with a new version is published again, so rows whose new columns an upgrade fills keep their version.
         is_upgraded = is_changed & ~has_other_values & np.isnan(old["first"])
         new[VERSION] = np.where(is_upgraded, old[VERSION], self.table.version + 1)
-        self._note(union(gone, new[is_upgraded]))
+        self._record_replaced(union(gone, new[is_upgraded]))
         if is_changed.any() or len(gone):
             self._rewrite(new[is_changed], gone)
 
@@ -85,7 +89,7 @@ class Draft:
             is_gone = np.array([key in (None, one) for one, _ in names], bool)[places] & (windows[START] < before_us)
             if is_gone.any():
                 count += int(is_gone.sum())
-                self._note(windows[is_gone])
+                self._record_replaced(windows[is_gone])
                 self._write(windows[~is_gone], [file])
         return count
 
@@ -95,7 +99,7 @@ class Draft:
         if old != new or state != self.table.state or self.table.is_foreign:
             self.table.commit(state, list(new - old), list(old - new))
 
-    def _note(self, windows: Windows) -> None:
+    def _record_replaced(self, windows: Windows) -> None:
         if len(windows):
             self._replaced.append((int(windows[START].min()), int(windows[START].max())))
 
@@ -105,24 +109,27 @@ class Draft:
     def _neighbours(self, windows: Windows, gone: Windows, side: int) -> Windows:
         """Return each window's stored successor (`side` 1) or predecessor (-1) with the same key and quantity."""
         names, places = self.series.names(windows)
+        # Multiplying times by `side` turns the search for a predecessor into one for a successor. `best` is the start
+        # of the nearest neighbour so far, and a file is read only if it may hold a nearer one.
         hashes, starts = _hashes(names)[places], side * windows[START]
         found, best = np.empty_like(windows), np.full(len(windows), END_US)
         for file in sorted(self.files, key=lambda one: side * one.times_us[::side][0]):
             near, far = (side * one for one in file.times_us[::side])
-            asking = np.flatnonzero((starts < far) & (near < best))
-            if not len(asking) or (file in self._series_in and not is_in(hashes[asking], self._series_in[file]).any()):
+            todo = np.flatnonzero((starts < far) & (near < best))
+            if not len(todo) or (file in self._series_in and not is_in(hashes[todo], self._series_in[file]).any()):
                 continue
             stored = self._read(file)
             if len(stored := stored[~among(stored, gone)] if len(gone) else stored):
-                at = np.searchsorted(stored["id"], windows["id"][asking] + (side > 0)) - (side < 0)
-                offered = stored.take(at, mode="clip")
-                is_nearer = (starts[asking] < side * offered[START]) & (side * offered[START] < best[asking])
-                is_nearer &= offered["series"] == windows["series"][asking]
-                found[asking[is_nearer]], best[asking[is_nearer]] = offered[is_nearer], side * offered[START][is_nearer]
+                at = np.searchsorted(stored["id"], windows["id"][todo] + (side > 0)) - (side < 0)
+                match = stored.take(at, mode="clip")
+                is_nearer = (starts[todo] < side * match[START]) & (side * match[START] < best[todo])
+                is_nearer &= match["series"] == windows["series"][todo]
+                found[todo[is_nearer]], best[todo[is_nearer]] = match[is_nearer], side * match[START][is_nearer]
         return union(found[best < END_US])
 
     def _rewrite(self, changed: Windows, gone: Windows) -> None:
-        # The latest windows will probably change again, so they get small files. Devices' clocks differ a little.
+        # The windows of the latest periods are "open": they will probably change again, so they get small files. Two
+        # periods count as open, because devices' clocks differ a little.
         touched, starts = union(changed, gone), np.unique(changed[START])[-2:].tolist()
         is_open = np.isin(changed[START], starts)
         opened = [changed[is_open]]

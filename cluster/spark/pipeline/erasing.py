@@ -49,7 +49,7 @@ def aggregates_of(tables: Callable[[str], Table], name: str) -> list[Table]:
     found = []
     for one in (tables(aggregate_name(name, period)) for period in PERIODS):
         with contextlib.suppress(ForeignTableError):
-            if one.refresh() and "key" not in one.state.definition:
+            if one.refresh() and "key" not in one.state.definition:  # only a table of rows records a key
                 found.append(one)
     return found
 
@@ -58,20 +58,21 @@ def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, req
     """Apply a request one file at a time, and yield the number of rows read. After a kill, it can be repeated."""
     erasure = msgspec.json.decode(table.lake.read(f"{ERASED}/{request}"), type=Erasure)
     rejected, count, ranges = tables(table.name + REJECTED_SUFFIX), 0, []
-    for one, file in [(at, each) for at in (table, rejected) if at.exists for each in at.files()]:
+    for owner, file in [(one, data) for one in (table, rejected) if one.exists for data in one.files()]:
         tune(spark, file.rows)
         with SparkStorage(spark, table.lake) as storage:
-            rows = one.read(storage, [file], one.columns_in([file])).withColumn(f"{KEPT}row", F.struct("*"))
-            rows = restored(rows, one.columns, table.state) if one is table else restored_rejected(rows, table.state)
-            own = rows.where(device_name(erasure.keys) == erasure.device)
-            ((found, erased),) = own.coalesce(1).agg(F.count("*"), F.count_if(_is_erased([erasure]))).collect()
-            if found > erased:  # the aggregates of the device's later readings must be computed again
+            rows = owner.read(storage, [file], owner.columns_in([file])).withColumn(f"{KEPT}row", F.struct("*"))
+            is_main = owner is table
+            rows = restored(rows, owner.columns, table.state) if is_main else restored_rejected(rows, table.state)
+            device_rows = rows.where(device_name(erasure.keys) == erasure.device).coalesce(1)
+            ((device_count, erased),) = device_rows.agg(F.count("*"), F.count_if(_is_erased([erasure]))).collect()
+            if device_count > erased:  # the aggregates of the device's later readings must be computed again
                 ranges.append(file.times_us)
             if erased:
-                one.check(deletes=True)
+                owner.check(deletes=True)
                 others = rows.where(~_is_erased([erasure])).select(f"`{KEPT}row`.*").coalesce(1)
-                kept = [written for written, _ in one.write(storage, others)]
-                one.commit(with_changes(one.state, [file.times_us]) if one is table else one.state, kept, [file])
+                kept = owner.write(storage, others)
+                owner.commit(with_changes(owner.state, [file.times_us]) if is_main else owner.state, kept, [file])
                 count += erased
         yield file.rows
     if table.state.definition["key"] == ", ".join(erasure.keys):

@@ -1,8 +1,11 @@
 """Loads the next batch of the log into a table, usually with one Spark job.
 
-A query and its files have only the columns of the batch's shape. The driver reads the shape of a small batch itself,
-and assumes that a large one is like the earlier ones. Any other attribute is rescued, and only then does Spark list
-the attributes and write the batch again.
+A query and its files have only the columns for the batch's *shape*: its attributes and their types. The driver reads a
+small batch itself to find the shape (a *survey*), and assumes that a large batch is like the earlier ones. A value that
+fits no column is *rescued*, which means stored as text in the column `_rescued`.
+
+The first attempt is usually a *trial*: a faster query that only detects whether anything needs rescuing. If so, the
+batch is written again with the general query, after Spark has listed its attributes if they are not known.
 """
 
 from __future__ import annotations
@@ -44,9 +47,9 @@ from cluster.wire.content import CONTENT
 TASK_ROWS = 100_000
 """A batch gets one task, and thus one file, for each of this many rows, or fewer."""
 GENERAL_BATCHES = 20
-"""After a batch that a trial could not load, this many batches have no trial."""
+"""After a batch has rescued values that no new column would hold, this many batches skip the trial."""
 FUSED_LOOKUPS = 60
-"""A trial that looks up more values in each row is too long for one loop."""
+"""The most map lookups per row for which a trial uses Spark's whole-stage code generation (`tuning.fuse`)."""
 RESCUED_NAMES, RESCUED_HASHES = 100, 2000
 
 logger = logging.getLogger(__name__)
@@ -66,7 +69,7 @@ class BatchLoader:
         self._begin = begin
         self._converters: dict[str, Converter] = {}
         self._shapes: dict[str, Shape] = {}
-        self._general_batches: dict[str, int] = {}
+        self._no_trial_until: dict[str, int] = {}
         self._warn_once = cache(logger.warning)
 
     def load(self, storage: SparkStorage, log: Log, table: Table, settings: TableSettings, rows_max: int) -> None:
@@ -129,7 +132,7 @@ class BatchLoader:
             layout, files, rescued = self._write_accepted(storage, table, accepted, known, state, count, survey)
             if failed is not None and rows_in(files) < count:
                 failed = converter.rejected_rows(failed, number).coalesce(tasks)
-                rejected = [one for one, _ in self._table(table.name + REJECTED_SUFFIX).write(storage, failed)]
+                rejected = self._table(table.name + REJECTED_SUFFIX).write(storage, failed)
             if others is not None and rows_in(files + rejected) < count:
                 state = replace(state, not_readings=state.not_readings + others.coalesce(tasks).count())
         for name in unfed(settings, layout.held) if files else ():
@@ -137,6 +140,7 @@ class BatchLoader:
         if files or rejected:
             state = replace(with_rescued(state, rescued), batch=number, rows=state.rows + rows_in(files))
             state = replace(state, rejected=state.rejected + rows_in(rejected), rejected_files=rejected)
+            # Each list alternates between the start and the end of a correction, so an odd length means active.
             active = {name for name, batches in state.corrected.items() if len(batches) % 2}
             toggled = {name: [*state.corrected.get(name, ()), number] for name in active ^ corrected(settings)}
             state = replace(state, corrected=state.corrected | toggled)
@@ -153,21 +157,17 @@ class BatchLoader:
         survey: Survey | None,
     ) -> tuple[Layout, list[DataFile], Counter[str]]:
         converter, number = self._converters[table.name], state.batch + 1
-        # A content is never rescued, so nothing would show that it is missing from the shape.
+        # An MQTT message's raw content is never rescued, so nothing would show that it is missing from the shape.
         settings, earlier = converter.table, self._shapes.setdefault(table.name, {CONTENT: {"strings"}})
 
         def write(layout: Layout, shape: Shape, is_trial: bool) -> tuple[list[DataFile], Counter[str]]:
             # Coalescing any earlier would make Spark copy every row's maps.
-            typed = converter.typed_rows(rows, layout, shape, number, is_trial=is_trial).coalesce(
-                count // TASK_ROWS + 1
-            )
-            is_short = (
-                is_trial
-                and sum(len(one - {NUMERALS}) for one in shape.values()) <= FUSED_LOOKUPS
-                and not settings.derive
-            )
+            typed = converter.typed_rows(rows, layout, shape, number, is_trial=is_trial)
+            typed = typed.coalesce(count // TASK_ROWS + 1)
+            lookups = sum(len(maps - {NUMERALS}) for maps in shape.values())
+            is_short = is_trial and lookups <= FUSED_LOOKUPS and not settings.derive
             tuning.fuse(self._spark, is_short and count > tuning.INTERPRETED_ROWS)
-            written = [one for one, _ in table.write(storage, typed)]
+            written = table.write(storage, typed)
             tuning.fuse(self._spark, False)
             return written, rescued_in(table, written)
 
@@ -189,17 +189,17 @@ class BatchLoader:
         assumed = {
             name: maps | {NUMERALS} if "strings" in maps and not survey else maps for name, maps in shape.items()
         }
-        is_trial = self._general_batches.get(table.name, 0) < number and len(shape) <= COUNTED_MAX
+        is_trial = self._no_trial_until.get(table.name, 0) < number and len(shape) <= COUNTED_MAX
         files, rescued = write(tried, assumed, is_trial)
         if not rescued:
             return tried, files, rescued
-        # Most rescues need no scan, because nothing that it could find would add a column.
+        # Listing the attributes takes another Spark job, so skip it if the survey shows that no column would be added.
         layout, possible = tried, {name: shape[name] for name in rescued if name in shape}
         if not is_exact and (is_trial or not survey or tried.with_found(possible, settings).columns != known.columns):
             layout = learn(shape_of(rows, settings))
         is_new = layout.held != tried.held or (not survey and earlier != shape)
         if not is_new:
-            self._general_batches[table.name] = number + GENERAL_BATCHES
+            self._no_trial_until[table.name] = number + GENERAL_BATCHES
         if is_new or is_trial:
             files, rescued = write(layout, shape if survey else earlier, False)
         return layout, files, rescued
@@ -229,13 +229,12 @@ def _survey(log: Log, batch: Batch, settings: TableSettings) -> Survey:
 def with_rescued(state: State, rescued: Counter[str]) -> State:
     values = dict(state.rescued_values)
     for name, count in rescued.items():
-        values[name[:NAME_MAX]] = values.pop(name[:NAME_MAX], 0) + count
+        values[name[:NAME_MAX]] = values.pop(name[:NAME_MAX], 0) + count  # the most recent name goes last
     new = {zlib.crc32(name.encode()) for name in rescued}.difference(state.rescued_hashes)
     hashes = [*state.rescued_hashes, *new][-RESCUED_HASHES:]
     state = replace(state, rescued_attributes=state.rescued_attributes + len(new), rescued_hashes=hashes)
-    return replace(
-        state, rescued=state.rescued + rescued.total(), rescued_values=dict([*values.items()][-RESCUED_NAMES:])
-    )
+    recent = dict([*values.items()][-RESCUED_NAMES:])
+    return replace(state, rescued=state.rescued + rescued.total(), rescued_values=recent)
 
 
 def rescued_in(table: Table, files: list[DataFile]) -> Counter[str]:

@@ -22,7 +22,7 @@ Integers = NDArray[np.int64]
 
 
 class Grid(NamedTuple):
-    """A window lasts while the local clock stays in one period. An hour that the clock repeats has its own windows."""
+    """The boundaries of a period's windows in a time zone. An hour that the clock repeats has its own windows."""
 
     period: str
     timezone: str
@@ -31,7 +31,7 @@ class Grid(NamedTuple):
     """Earlier settings as (end time, timezone, stamps), oldest first. A new window starts at each end time."""
 
     def moments(self, times: Integers) -> Integers:
-        """Return what decides each reading's window: with `stamps: end`, the microsecond before its time."""
+        """Return the *moment* that places each reading in a window: its time, less 1 µs with `stamps: end`."""
         is_earlier = np.full(len(times), self.stamps == "end")
         for end_us, _, stamps in reversed(self.former):
             is_earlier[times <= end_us] = stamps == "end"
@@ -40,12 +40,11 @@ class Grid(NamedTuple):
     def starts(self, moments: Integers) -> Integers:
         step_us = self._step_us
         steps, places = np.unique(moments // step_us * step_us, return_inverse=True)
-        found: list[int] = []
+        starts: list[int] = []
         for before, step in zip([BEGIN_US, *steps.tolist()], steps.tolist(), strict=False):
-            found.append(
-                found[-1] if step - before == step_us and found and self._continues(step) else self.floor(step)
-            )
-        return np.array(found, np.int64)[places]
+            is_same_window = step - before == step_us and starts and self._is_inside_window(step)
+            starts.append(starts[-1] if is_same_window else self.floor(step))
+        return np.array(starts, np.int64)[places]
 
     def floor(self, moment: int) -> int:
         return self._border(moment, -self._step_us)
@@ -64,15 +63,15 @@ class Grid(NamedTuple):
     def _border(self, moment: int, step_us: int) -> int:
         # Rounding the local time instead would fail where a change of the clock skips or repeats the border.
         moment = min(max(moment - moment % abs(step_us), BEGIN_US), END_US)
-        while self._continues(moment):
+        while self._is_inside_window(moment):
             moment += step_us
         return moment
 
-    def _continues(self, moment: int) -> bool:
+    def _is_inside_window(self, moment: int) -> bool:
         is_fixed = moment in (BEGIN_US, END_US, *(end_us for end_us, _, _ in self.former))
-        return not is_fixed and self._label(moment) == self._label(moment - self._step_us)
+        return not is_fixed and self._local_period(moment) == self._local_period(moment - self._step_us)
 
-    def _label(self, moment: int) -> tuple[int, bool]:
+    def _local_period(self, moment: int) -> tuple[int, bool]:
         seconds = min(max(moment, BEGIN_US + DAY_US), END_US - DAY_US) // SECOND_US
         zone = next((zone for end_us, zone, _ in self.former if moment < end_us), self.timezone)
         local = datetime.fromtimestamp(seconds, ZoneInfo(zone))

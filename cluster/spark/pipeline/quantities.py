@@ -27,25 +27,27 @@ Numbers = npt.NDArray[np.float64]
 def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[tuple[str, Places, Numbers]]:
     """Yield each quantity once, with the indices of the rows that have a reading of it, and their values."""
     reading, stored = reading_columns(table), _stored(rows, state.sources)
-    named, has_one = np.full(len(rows), None), np.zeros(len(rows), np.bool_)
+    # A row may name its quantity, as in {quantity: "no2", no2: 41}. That attribute is then its single measurement.
+    named, is_single = np.full(len(rows), None), np.zeros(len(rows), np.bool_)
     for places, values in stored.get(reading.quantity, ()):
         named[places] = values.to_numpy(zero_copy_only=False)
     for name in stored.keys() & set(named) if reading.quantity in stored else ():
         for places, values in stored[name]:
             is_flag = np.asarray(pc.is_in(values.cast(pa.string()), pa.array(["true", "false"])))
-            has_one[places[(named[places] == name) & ~is_flag]] = True
+            is_single[places[(named[places] == name) & ~is_flag]] = True
     for name in dict.fromkeys(one.removeprefix(DERIVED) for one in stored):
         parts = [(places, _numbers(one)) for places, one in stored.get(DERIVED + name, ()) if one.type != pa.string()]
         for places, values in () if name in table.keys or table.columns.get(name) == "string" else stored.get(name, ()):
-            counts = np.full(len(places), name not in reading.not_measured)
+            is_reading = np.full(len(places), name not in reading.not_measured)
             if name in CLOCKS and name not in table.columns and not state.is_released:
-                counts &= ~(_has(stored.get("station", []), places) & _has(stored.get("device", []), places))
-            counts[has_one[places]] = named[places[has_one[places]]] == name
+                is_reading &= ~(_has(stored.get("station", []), places) & _has(stored.get("device", []), places))
+            is_reading[is_single[places]] = named[places[is_single[places]]] == name
             if name in state.corrected and BATCH in rows.column_names:
+                # Skip the raw value in the batches in which a derived column replaces it.
                 batches = np.asarray(rows[BATCH].fill_null(0))[places]
-                counts &= np.searchsorted(state.corrected[name], batches, "right") % 2 == 0
-            if counts.any() and not (name in FALLBACKS and values.type == pa.string()):
-                parts.append((places, np.where(counts, _numbers(values), np.nan)))
+                is_reading &= np.searchsorted(state.corrected[name], batches, "right") % 2 == 0
+            if is_reading.any() and not (name in FALLBACKS and values.type == pa.string()):
+                parts.append((places, np.where(is_reading, _numbers(values), np.nan)))
         if parts:
             places, numbers = (np.concatenate(one) for one in zip(*parts, strict=True))
             finite = np.flatnonzero(np.isfinite(numbers))
@@ -68,9 +70,8 @@ def _stored(rows: pa.Table, sources: Sources) -> dict[str, list[tuple[Places, pa
     for kind in (pa.float64(), pa.int64(), pa.string()):
         for name in (one.name for one in rows.schema if one.type == kind and one.name not in FIXED):
             column = rows[name].combine_chunks()
-            stored.setdefault(sources.get(name, name), []).append(
-                (np.flatnonzero(column.is_valid()), column.drop_null())
-            )
+            attribute = sources.get(name, name)
+            stored.setdefault(attribute, []).append((np.flatnonzero(column.is_valid()), column.drop_null()))
     if RESCUED in rows.column_names and rows[RESCUED].null_count < len(rows):
         maps = rows[RESCUED].combine_chunks()
         offsets = np.asarray(maps.offsets)
@@ -87,7 +88,6 @@ def _numbers(values: pa.Array) -> Numbers:
     if values.type != pa.string():
         return np.asarray(values).astype(np.float64)
     encoded = values.dictionary_encode()
-    numbers: Numbers = np.array(
-        pc.if_else(is_numeral(encoded.dictionary), encoded.dictionary, "nan").to_pylist(), np.float64
-    )
+    numerals = pc.if_else(is_numeral(encoded.dictionary), encoded.dictionary, "nan")
+    numbers: Numbers = np.array(numerals.to_pylist(), np.float64)
     return np.asarray(numbers[np.asarray(encoded.indices)], np.float64)

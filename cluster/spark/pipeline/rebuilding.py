@@ -37,7 +37,7 @@ from cluster.spark.storage import SparkStorage
 
 ATTEMPTS = 50
 _IDENTITY = {"slot": "_slot", "offset": "_offset", "time_accepted": "_accepted"}
-"""What identifies a row in the log and in a table. The time tells it from a row of an earlier log."""
+"""The columns that identify a row, as named in the log and in a table. The time separates the rows of two logs."""
 
 
 def request_rebuild(
@@ -62,7 +62,7 @@ def request_rebuild(
             if discard_history:
                 state = replace(first_state(settings, view_of(log)), is_released=table.state.is_released)
                 return table.reset(with_declared(FIXED, settings), replace(state, rebuild=row_settings(settings)))
-            _check(table, rejected)
+            _check_rebuildable(table, rejected)
             return table.commit(replace(table.state, rebuild=row_settings(settings)), [])
     raise ConflictError(name)
 
@@ -77,37 +77,38 @@ def rebuild(
     size: int,
 ) -> Iterator[int]:
     """Rebuild a table in steps of about `size` rows, and yield the number of rows that each has read."""
-    _check(table, rejected)
+    _check_rebuildable(table, rejected)
     old, selection, tables = table.state, selection_of(settings), [one for one in (table, rejected) if one.exists]
     log_id, offsets = position(old, view_of(log, old))
     ends = {slot: min(offsets.get(slot, 0), there.next) for slot, there in log.slots().items()}
     # If an older copy has replaced the log, any of its rows may be new.
-    formers = [("false", True)] if any(end < offsets.get(slot, 0) for slot, end in ends.items()) else old.selections
-    is_reselected = any(one != selection for one in formers)
+    is_log_older = any(end < offsets.get(slot, 0) for slot, end in ends.items())
+    former_filters = [("false", True)] if is_log_older else old.selections
+    is_reselected = any(one != selection for one in former_filters)
     kept = rebuilt(table.columns, settings, old.sources)
     state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=kept.sources, is_counted=True)
     columns, files, rejected_files = kept.columns, list[DataFile](), list[DataFile]()
     paths: list[str] = []
 
-    def logged(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
+    def read_log(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
         slots = log.slots()
-        there = {at: (max(low, slots[at].first), min(stop, ends[at])) for at, low, stop in ranges if at in ends}
-        return read_ranges(source, log, there)
+        available = {at: (max(low, slots[at].first), min(stop, ends[at])) for at, low, stop in ranges if at in ends}
+        return read_ranges(source, log, available)
 
-    def own(one: Table, part: list[DataFile], storage: SparkStorage, source: SparkStorage) -> DataFrame:
+    def read_stored(one: Table, part: list[DataFile], storage: SparkStorage, source: SparkStorage) -> DataFrame:
         stored = one.read(storage, part, one.columns_in(part))
         rows = restored(stored, one.columns, old) if one is table else restored_rejected(stored, old)
         if not is_reselected:
             return rows
         # A narrower filter removes only rows that the log still has, so that another rebuild can bring them back.
         ranges = stored.groupBy("_slot").agg(F.min("_offset"), F.max("_offset") + 1).dropna().collect()
-        sent = logged(source, [(slot, first, stop) for slot, first, stop in ranges])
-        return rows.join(sent.where(~_selects(selection, sent)), [*_IDENTITY], "anti")
+        in_log = read_log(source, [(slot, first, stop) for slot, first, stop in ranges])
+        return rows.join(in_log.where(~_selects(selection, in_log)), [*_IDENTITY], "anti")
 
-    def missed(slot: int, first: int, storage: SparkStorage, source: SparkStorage) -> DataFrame:
-        rows = logged(source, [(slot, first, first + size)])
+    def read_newly_selected(slot: int, first: int, storage: SparkStorage, source: SparkStorage) -> DataFrame:
+        rows = read_log(source, [(slot, first, first + size)])
         # A row that every former filter selects was loaded. If the table lacks it, a user has deleted it.
-        rows = rows.where(_selects(selection, rows) & any_of([~_selects(one, rows) for one in formers]))
+        rows = rows.where(_selects(selection, rows) & any_of([~_selects(one, rows) for one in former_filters]))
         for one in () if rows.isEmpty() else tables:
             stored = one.read(storage, one.files(), {name: FIXED[name] for name in _IDENTITY.values()})
             stored = stored.where(f"_slot = {slot} AND _offset BETWEEN {first} AND {first + size}")
@@ -127,10 +128,10 @@ def rebuild(
         files.extend(written)
         rejected_files.extend(state.rejected_files)
 
-    steps = [(partial(own, one, part), rows_in(part)) for one in tables for part in _parts(one.files(), size)]
+    steps = [(partial(read_stored, one, part), rows_in(part)) for one in tables for part in _chunks(one.files(), size)]
     for slot, end in ends.items() if is_reselected else ():
         firsts = range(log.slots()[slot].first, end, size)
-        steps += [(partial(missed, slot, first), min(size, end - first)) for first in firsts]
+        steps += [(partial(read_newly_selected, slot, first), min(size, end - first)) for first in firsts]
     try:
         for read, count in steps:
             replanning(log, partial(write, read, count))
@@ -150,7 +151,7 @@ def rebuild(
     table.reset(columns, replace(state, rejected_files=rejected_files, rebuild="", changes=[]), added=files)
 
 
-def _check(table: Table, rejected: Table) -> None:
+def _check_rebuildable(table: Table, rejected: Table) -> None:
     for one in [table, rejected][: 1 + rejected.exists]:
         one.check(deletes=True)
     for name, kind in attributes_of(table.columns).items():
@@ -162,7 +163,7 @@ def _selects(selection: Selection, rows: DataFrame) -> Column:
     return filter_column(selection[0], rows) & (is_reading() | selection[1])
 
 
-def _parts(files: list[DataFile], size: int) -> list[list[DataFile]]:
+def _chunks(files: list[DataFile], size: int) -> list[list[DataFile]]:
     parts: list[list[DataFile]] = []
     for file in sorted(files, key=lambda one: one.serials):
         if not parts or rows_in(parts[-1]) + file.rows > size:

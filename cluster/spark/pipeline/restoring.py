@@ -25,7 +25,7 @@ _SPELLINGS = {
 }
 _CASES = " ".join(f"WHEN one RLIKE {literal(pattern)} THEN '{at}'" for at, pattern in _SPELLINGS.items())
 _GUESS = f"CASE {_CASES} ELSE 'strings' END"
-"""The map of a value that is stored as text, by whether Spark would spell a number or a boolean like that."""
+"""SQL that guesses from which of the log's maps the text `one` came, by how Spark prints numbers and booleans."""
 
 
 def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
@@ -34,19 +34,21 @@ def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
     for name, held in Layout({one: columns[one] for one in columns if one in present}, state.sources).held.items():
         tests = [(f"isnotnull({identifier(held[kind])})", kind) for kind in _MAP_OF if kind in held]
         if "double" in held and "string" in held:  # numeric text is in both, unless a user has corrected the number
-            tests.insert(
-                0, (f"try_cast({identifier(held['string'])} AS double) = {identifier(held['double'])}", "string")
-            )
+            is_same = f"try_cast({identifier(held['string'])} AS double) = {identifier(held['double'])}"
+            tests.insert(0, (is_same, "string"))
         cases = (f"WHEN {test} THEN array('{_MAP_OF[kind]}', string({identifier(held[kind])}))" for test, kind in tests)
         if not name.startswith(DERIVED):
             pairs.append(f"{literal(name)}, CASE {' '.join(cases)} END")
     is_failure = f"startswith(name, '{FAILED_PREFIX}') AND one = '{FAILED}'"
     chosen = f"coalesce(own, IF(isnull(one) OR {is_failure}, NULL, array({_GUESS}, one)))"
-    owns = f"CAST(map({', '.join(pairs)}) AS map<string, array<string>>)"
-    return _log_rows(rows, f"map_zip_with({owns}, coalesce({RESCUED}, map()), (name, own, one) -> {chosen})", state)
+    from_columns = f"CAST(map({', '.join(pairs)}) AS map<string, array<string>>)"
+    return _log_rows(
+        rows, f"map_zip_with({from_columns}, coalesce({RESCUED}, map()), (name, own, one) -> {chosen})", state
+    )
 
 
 def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
+    # Parsing the JSON turns every value into text. A value was a string if the JSON has it in quotes.
     is_text = "contains(attributes, regexp_extract(to_json(map(name, one)), '(?s)[{](.*)[}]', 1))"
     kind = f"CASE WHEN isnull(one) THEN 'nulls' WHEN {is_text} THEN 'strings' ELSE {_GUESS} END"
     members = "coalesce(from_json(attributes, 'map<string,string>'), map())"
@@ -60,9 +62,11 @@ def _log_rows(rows: DataFrame, values: str, state: State) -> DataFrame:
     origin = (f"{filled.get(one, one)} AS {name}" for one, name in ORIGIN.items())
     kept = [identifier(one) for one in rows.columns if one.startswith(KEPT)]
     rows = rows.selectExpr(TIME, *origin, *kept, f"{values} AS sent")
-    of = {at: f"map_filter(sent, (name, one) -> one[0] = '{at}')" for at in (*_TYPES, "nulls")}
-    maps = (f"transform_values({of[at]}, (name, one) -> CAST(one[1] AS {kind})) AS {at}" for at, kind in _TYPES.items())
-    rows = rows.selectExpr("*", *maps, f"map_keys({of['nulls']}) AS nulls")
+    entries = {at: f"map_filter(sent, (name, one) -> one[0] = '{at}')" for at in (*_TYPES, "nulls")}
+    maps = (
+        f"transform_values({entries[at]}, (name, one) -> CAST(one[1] AS {kind})) AS {at}" for at, kind in _TYPES.items()
+    )
+    rows = rows.selectExpr("*", *maps, f"map_keys({entries['nulls']}) AS nulls")
     # A device's usable timestamp is stored only as the row's time.
     name, fallback = state.definition["time"], event_time(ReadingColumns(), F.lit(None).cast("timestamp"))
     stamp = F.create_map(F.lit(name), F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'"))

@@ -84,7 +84,7 @@ class Pipeline:
         """Request a rebuild of a table. The next calls of `run_round` carry it out."""
         request_rebuild(log_on(self.log.disk), self._settings, name, discard_history=discard_history)
 
-    def _run_table(self, name: str, given: TableSettings) -> TableStatus:
+    def _run_table(self, name: str, configured: TableSettings) -> TableStatus:
         table, rejected, errors = self._table(name), self._table(name + REJECTED_SUFFIX), []
 
         def attempt(step: Callable[..., None], *arguments: object) -> bool:
@@ -100,34 +100,33 @@ class Pipeline:
             return False
 
         def aggregate() -> None:
-            settings = settings_for(table, given)
+            settings = settings_for(table, configured)
             for period in settings.every:
                 target = self._table(aggregate_name(name, period))
                 attempt(aggregates.update, table, target, settings, period, 2 * self._batch_rows, self._report)
 
-        is_due = time.monotonic() - self._vacuumed_s.get(name, -VACUUM_S) >= VACUUM_S
-        if not attempt(self._load, table, rejected, given, aggregate):
+        is_vacuum_due = time.monotonic() - self._vacuumed_s.get(name, -VACUUM_S) >= VACUUM_S
+        if not attempt(self._load, table, rejected, configured, aggregate):
             table.close()
         elif name not in self._tasks:
             aggregate()
-            attempt(self._maintain, table, rejected, settings_for(table, given))
-        # This runs also after a failure, whose cause may be a full disk. It would delete the files of a long rebuild.
-        if is_due and name not in self._tasks:
+            attempt(self._maintain, table, rejected, settings_for(table, configured))
+        # Vacuum even after a failure, which a full disk may cause, but not while a rebuild has uncommitted files.
+        if is_vacuum_due and name not in self._tasks:
             self._vacuumed_s[name] = time.monotonic()
-            attempt(self._vacuum, table, rejected, given)
-        status = table_status(self.log, self._table, name, given, self._retention_age_s)
+            attempt(self._vacuum, table, rejected, configured)
+        status = table_status(self.log, self._table, name, configured, self._retention_age_s)
         status.error = errors[0] if errors else status.error
         return status
 
-    def _load(self, table: Table, rejected: Table, given: TableSettings, aggregate: Callable[[], None]) -> None:
-        upkeep.adopt(self.log, table, rejected, given)
-        settings = settings_for(table, given)
+    def _load(self, table: Table, rejected: Table, configured: TableSettings, aggregate: Callable[[], None]) -> None:
+        upkeep.adopt(self.log, table, rejected, configured)
+        settings = settings_for(table, configured)
         for request in pending_erasures(table):
-            if not self._advance(
-                table, rejected, f"erasing {request}", erase(self._spark, self._table, table, request)
-            ):
+            steps = erase(self._spark, self._table, table, request)
+            if not self._advance(table, rejected, f"erasing {request}", steps):
                 return
-        check_definition(table, given)
+        check_definition(table, configured)
         if table.state.rebuild:
             if table.state.expired_us is not None:
                 aggregate()  # a late reading must reach its expired window now, which the rebuild does not recompute
@@ -147,6 +146,7 @@ class Pipeline:
 
     def _advance(self, table: Table, rejected: Table, task: str, fresh: Iterator[int]) -> bool:
         """Run a batch's worth of a task, so that the other tables need not wait. Return whether it is complete."""
+        # Resume the unfinished task only if neither table has changed since. Otherwise start again with `fresh`.
         basis, steps = self._tasks.pop(table.name, (None, fresh))
         steps, rows = steps if basis == (task, table.version, rejected.version) else fresh, 0
         while rows < self._batch_rows:

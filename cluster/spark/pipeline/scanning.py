@@ -1,4 +1,8 @@
-"""Computes the aggregates of a table's rows in the driver, a slice of time at once, so that memory is bounded."""
+"""Computes the aggregates of a table's rows in the driver, one time slice after another to bound the memory.
+
+A slice can end inside a window. That window is held back, and merged with its remainder from the next slice. For the
+terms, see `windows.py` (series) and `periods.py` (moment).
+"""
 
 from __future__ import annotations
 
@@ -63,6 +67,7 @@ class Scanner:
             parts.append(rows)
             names.update(rows.column_names)
             if sum(map(len, parts)) * len(names) > cells_max:
+                # The slice is too large, so leave its latest quarter to the next slice.
                 moments = [self.grid.moments(integers(one[TIME])) for one in parts]
                 end = int(np.quantile(np.concatenate(moments), 0.75, method="lower")) + 1
                 np.minimum(spans, end, out=spans)  # in place, so that `_read` skips the later rows
@@ -93,6 +98,7 @@ class Scanner:
                     for batch in parquet.iter_batches(SLICE_CELLS // 8 // len(names) + 1, [group], names, False):
                         rows = pa.table(batch).select(names).cast(schema, safe=False)
                         numbers = integers(rows[BATCH]) if BATCH in names else 0
+                        # `spans` alternates starts and ends, so an odd insertion point is inside a span.
                         inside = np.searchsorted(spans, self.grid.moments(integers(rows[TIME])), "right") % 2 == 1
                         inside &= rows[TIME].is_valid().to_numpy() & (after < numbers) & (numbers <= upto)
                         yield rows if inside.all() else rows.filter(inside)
@@ -116,16 +122,17 @@ class Scanner:
             else:
                 pairs = ranks[positions[places]] + 1j * values
             readings[quantity] = np.sort(pairs, kind="stable")
+        # Yield about PART_WINDOWS windows at a time, and cut only where a period starts.
         borders = np.unique(starts[is_first][:: PART_WINDOWS // (len(readings) + 1) + 1]).tolist()
         for span in pairwise([*borders, end]):
             parts = []
             for quantity, pairs in readings.items():
-                if len(some := pairs[slice(*np.searchsorted(pairs, np.searchsorted(starts, span) - 0.5))]):
-                    at = some.real.astype(np.int64)
+                if len(chunk := pairs[slice(*np.searchsorted(pairs, np.searchsorted(starts, span) - 0.5))]):
+                    at = chunk.real.astype(np.int64)
                     firsts = np.flatnonzero(run_starts(groups[at]))
                     used, places = np.unique(keys[at[firsts]], return_inverse=True)
                     series = self.series.number((names[one], quantity) for one in used.tolist())[places]
-                    parts.append(summarise(blank(series, starts[at[firsts]]), firsts, times[at], some.imag))
+                    parts.append(summarise(blank(series, starts[at[firsts]]), firsts, times[at], chunk.imag))
             yield union(*parts), span[1]
 
     def _devices(self, rows: pa.Table) -> tuple[list[str], Integers]:
@@ -135,10 +142,11 @@ class Scanner:
             rescued, sources = pc.map_lookup(rows[RESCUED], name, "first"), sources | {f"rescued {name}": name}
             if rescued.null_count < len(rows):  # a boolean names no device
                 rows = rows.add_column(0, f"rescued {name}", pc.replace_substring_regex(rescued, "^(true|false)$", ""))
-        found, places = distinct(rows, [one for one in rows.column_names if sources.get(one, one) in keys + FALLBACKS])
+        key_columns = [one for one in rows.column_names if sources.get(one, one) in keys + FALLBACKS]
+        combinations, places = distinct(rows, key_columns)
         names: dict[str, int] = {}
         indexes = []
-        for row in found:
+        for row in combinations:
             attributes = {sources.get(column, column): value for column, value in row.items() if value is not None}
             indexes.append(names.setdefault(device_name(attributes, keys, fallback=fallback) or "", len(names)))
         return list(names), np.array(indexes)[places]

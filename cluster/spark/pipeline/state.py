@@ -74,7 +74,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     rescued_hashes: list[int] = []
     """CRC-32 hashes of recently rescued attribute names, so that `rescued_attributes` counts each name once."""
     corrected: dict[str, list[int]] = {}
-    """For an attribute, the batches at which a derived column has alternately begun and ceased to replace it."""
+    """By attribute, the batches in which a derived column of the same name replaces it: [start, stop, start, ...]."""
     sources: dict[str, str] = {}
     """See `columns.Sources`."""
     rejected: int = 0
@@ -128,10 +128,10 @@ class Batch(NamedTuple):
 
 def noted(changes: Sequence[Change], batch: int, ranges: Sequence[tuple[int, int]]) -> list[Change]:
     """Append changes. Beyond CHANGES_MAX, the oldest become one that covers them all."""
-    found = [*changes, *(Change(batch, *one) for one in ranges)]
-    if old := found[: 1 - CHANGES_MAX]:
-        found[: len(old)] = [Change(old[-1].batch, min(one.first_us for one in old), max(one.last_us for one in old))]
-    return found
+    result = [*changes, *(Change(batch, *one) for one in ranges)]
+    if old := result[: 1 - CHANGES_MAX]:
+        result[: len(old)] = [Change(old[-1].batch, min(one.first_us for one in old), max(one.last_us for one in old))]
+    return result
 
 
 def upgraded(state: State) -> State:
@@ -212,19 +212,20 @@ def next_batch(state: State, log: LogView, rows_max: int, now_s: float) -> Batch
         )
     waiting = unread(state, log)
     total = max(rows_max, sum(stop - first for first, stop in waiting.values()))
+    # Dividing the negated backlog rounds each share up, so that every slot advances.
     ranges = {slot: (first, first - (first - stop) * rows_max // total) for slot, (first, stop) in waiting.items()}
-    gaps, after = [], dict(offsets)
-    for slot, there in log.slots.items():
+    gaps, next_offsets = [], dict(offsets)
+    for slot, bounds in log.slots.items():
         start = offsets.get(slot, 0)
-        first, stop = ranges.get(slot, (there.next, there.next))
+        first, stop = ranges.get(slot, (bounds.next, bounds.next))
         lost = [(max(one.first, first), min(one.last + 1, stop)) for one in log.lost.get(slot, ())]
         gaps += [Gap(slot, low, high, now_s) for low, high in [(start, first), *lost] if low < high]
-        after[slot] = stop
+        next_offsets[slot] = stop
     # When a log gets its first ID, its offsets move from the key NO_ID to that ID, so drop the old entry.
     others = {known: one for known, one in state.positions.items() if known != log_id and (known or one != offsets)}
     changed = msgspec.structs.replace(
         state,
-        positions=others | {log_id: after},
+        positions=others | {log_id: next_offsets},
         gap_rows=state.gap_rows + sum(one.stop - one.first for one in gaps),
         gaps=[*state.gaps, *gaps][-GAPS_MAX:],
     )

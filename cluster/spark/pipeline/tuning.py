@@ -41,5 +41,5 @@ def tune(spark: SparkSession, rows: int) -> None:
 
 
 def fuse(spark: SparkSession, is_fused: bool) -> None:
-    """Set whether a query that is compiled becomes one loop. That is faster, but a long one exceeds Java's 64 KB."""
+    """Switch whole-stage code generation on or off. It is faster, but a long query exceeds Java's 64 KB per method."""
     spark.conf.set("spark.sql.codegen.wholeStage", is_fused)

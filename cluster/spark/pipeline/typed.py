@@ -5,7 +5,7 @@ the map `_rescued`. The expressions cannot fail on any value, whether or not Spa
 
 Each operation on a Column takes several calls to the JVM. The expressions that depend only on the settings are
 therefore built once, and those that depend on a batch are SQL text. Planning takes most of a small batch's time, so
-a query omits whatever the batch's shape rules out.
+a query omits whatever the batch's shape rules out. `loading.py` defines shape, survey and trial.
 """
 
 from __future__ import annotations
@@ -71,18 +71,13 @@ def reading_columns(table: TableSettings) -> ReadingColumns:
     return ReadingColumns(station=table.keys[-1], time=table.time, timezone=table.timezone, stamps=table.stamps)
 
 
-def quoted(name: str) -> Column:
-    """Return the column with a name that may contain dots."""
-    return F.col(identifier(name))
-
-
 def literal(value: str) -> str:
     """Return text as SQL. Spark would replace `${name}` even inside quotes."""
     return "'" + re.sub(r"[\x00-\x1f'\\$]", lambda one: rf"\u{ord(one[0]):04x}", value) + "'"
 
 
 class Survey(NamedTuple):
-    """What the driver has found out about the rows of a small batch that a table's filter selects."""
+    """The rows of a small batch that a table's filter selects: their number, whether that is all, and their shape."""
 
     rows: int
     is_all: bool
@@ -152,6 +147,7 @@ class Converter:
                 be discarded if there is one. This query is much shorter, so it is planned and run faster.
         """
         rows, values = self._prepared(rows, shape, is_trial), _origin(batch)
+        # `values` has the SQL of each column. `stored` has, by attribute, SQL tests for whether a column holds it.
         stored = {CONTENT: [f"isnotnull(strings[{literal(CONTENT)}])"], self.table.time: [f"own = {TIME}"]}
         stored = {name: tests for name, tests in stored.items() if name in shape}
         for name in dict.fromkeys((*self.table.keys, *shape)):
@@ -159,9 +155,8 @@ class Converter:
             for kind in [self._declared[name]] if name in self._declared else held:
                 values[held[kind]] = value = self._value(name, kind, maps)
                 if name in self._labels:  # a key may also come from a side topic
-                    value = _first(
-                        [f"string({one}[{literal(name)}])" for one in MAPS if one in maps and one != "flags"]
-                    )
+                    texts = [f"string({one}[{literal(name)}])" for one in MAPS if one in maps and one != "flags"]
+                    value = _coalesce(texts)
                 elif kind == "string" and NUMERALS in maps and "double" not in held and name not in FALLBACKS:
                     # The first numeric text is rescued, so that it gets a numeric column too.
                     values[held[kind]] = value = f"IF({_is_numeral(value)}, NULL, {value})"
@@ -189,33 +184,33 @@ class Converter:
         """Add the row's time, the device's `own` time if the shape has one, and the declared text columns."""
         own, name, texts = "timestamp(NULL)", literal(self.table.time), self._texts
         if maps := shape.get(self.table.time):
-            count = _first([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
-            written = _first([f"strings[{name}]"] * ("strings" in maps))
+            count = _coalesce([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
+            written = _coalesce([f"strings[{name}]"] * ("strings" in maps))
             rows, own = rows.withColumn("own", self._usual(count, written) if is_trial else self._own), "own"
         if CONTENT not in shape and not any(shape.get(one, set()) & {"numbers", "integers"} for one in self._labels):
             texts = {at: F.expr(f"strings[{literal(one)}]") for one, at in self._labels.items()}
         return rows.withColumns({TIME: self._time(own, not shape.keys().isdisjoint(STAMPS)), **texts})
 
     def _value(self, name: str, kind: str, maps: Collection[str]) -> str:
-        """Return an attribute with that type, null where `maps` lack it or it does not convert without loss."""
+        """Return SQL for an attribute as type `kind`: null if `maps` lack it or the conversion would lose data."""
         real, integer, flag, written = (f"{one}[{literal(name)}]" for one in MAPS)
         if kind == "timestamp":
             return TIME
         if kind == "double":
-            ways = {"numbers": _below(real), "integers": _below(f"double({integer})", 2**53)}
+            by_map = {"numbers": _below(real), "integers": _below(f"double({integer})", 2**53)}
             if name in self._declared:
-                ways["strings"] = f"IF({written} RLIKE {literal(DECIMAL)}, {_below(f'double({written})')}, NULL)"
+                by_map["strings"] = f"IF({written} RLIKE {literal(DECIMAL)}, {_below(f'double({written})')}, NULL)"
             elif name not in FALLBACKS:  # a device's name keeps its spelling
-                ways[NUMERALS] = f"IF({_is_numeral(written)}, {_below(f'double({written})')}, NULL)"
+                by_map[NUMERALS] = f"IF({_is_numeral(written)}, {_below(f'double({written})')}, NULL)"
         elif kind == "long":
-            ways = {
+            by_map = {
                 "numbers": f"IF({real} = rint({real}), bigint({_below(real, 2**63)}), NULL)",
                 "integers": f"try_cast({integer} AS long)",
                 "strings": f"IF({written} RLIKE {literal(_INTEGER)}, try_cast({written} AS long), NULL)",
             }
         else:
-            ways = {"flags": flag} if kind == "boolean" else {"strings": written}
-        return self._labels.get(name) or _first([one for at, one in ways.items() if at in maps], kind)
+            by_map = {"flags": flag} if kind == "boolean" else {"strings": written}
+        return self._labels.get(name) or _coalesce([one for at, one in by_map.items() if at in maps], kind)
 
     def _with_derived(
         self, rows: DataFrame, values: dict[str, str], layout: Layout
@@ -240,10 +235,8 @@ class Converter:
 def shape_of(rows: DataFrame, table: TableSettings, *, is_sample: bool = False) -> Shape:
     """Return the attributes of all rows or of the first ones, in the order of their first appearance."""
     maps = ", ".join(f"map_keys({one})" for one in (*MAPS, f"map_filter(strings, (name, one) -> {_is_numeral('one')})"))
-    rows, first = (
-        rows.selectExpr(f"array({maps}) AS lists", "unix_micros(time_accepted) AS at"),
-        F.min("at").alias("at"),
-    )
+    rows = rows.selectExpr(f"array({maps}) AS lists", "unix_micros(time_accepted) AS at")
+    first = F.min("at").alias("at")
     if not is_sample:  # rows share few sets of names, so grouping them first is much cheaper than exploding every row
         rows = rows.groupBy("lists").agg(first)
     rows = rows.selectExpr("at", "posexplode(lists)").selectExpr("explode(col) AS name", "pos", "at")
@@ -261,7 +254,7 @@ def _origin(batch: int) -> dict[str, str]:
     return {TIME: TIME, **ORIGIN, BATCH: f"{batch}L"}
 
 
-def _first(values: Sequence[str], kind: str = "string") -> str:
+def _coalesce(values: Sequence[str], kind: str = "string") -> str:
     return f"coalesce({', '.join(values)})" if values else f"CAST(NULL AS {kind})"
 
 
@@ -270,7 +263,7 @@ def _below(value: str, limit: float = float("inf")) -> str:
 
 
 def _is_numeral(value: str) -> str:
-    """The comparison spares most text the patterns: spaces, signs and digits all precede the colon."""
+    """Return SQL that tests for numeric text. Spaces, signs and digits sort before ':', so most text fails early."""
     return f"{value} < ':' AND {value} RLIKE {literal(DECIMAL)} AND {value} NOT RLIKE {literal(IDENTIFIER)}"
 
 
@@ -282,7 +275,7 @@ def _rescued(is_stored: dict[str, str], is_trial: bool) -> str:
         return f"IF({has_more}, map('', ''), NULL)"
     stored = ", ".join(f"IF({one}, {literal(name)}, NULL)" for name, one in is_stored.items())
     names = f"array_except({_NAMES}, array({stored}))"
-    value = _first([f"string({one}[name])" for one in MAPS])
+    value = _coalesce([f"string({one}[name])" for one in MAPS])
     entries = f"transform(filter({names}, name -> {_IS_VISIBLE}), name -> (name, {value}))"
     rescued = f"map_from_entries(get(filter(array({entries}), one -> size(one) > 0), 0))"
     return f"IF({has_more}, {rescued}, NULL)" if len(is_stored) <= COUNTED_MAX else rescued

@@ -65,9 +65,8 @@ def commit_rejected(table: Table, state: State, rejected: Table, settings: Table
 
 
 def recount(table: Table, rejected: Table, report: Report) -> None:
-    state = replace(
-        table.state, rows=rows_in(table.files()), rejected=rows_in(rejected.files()) if rejected.exists else 0
-    )
+    rejected_rows = rows_in(rejected.files()) if rejected.exists else 0
+    state = replace(table.state, rows=rows_in(table.files()), rejected=rejected_rows)
     if not state.is_counted:
         rescued = Counter[str]()
         for file in table.files():
@@ -87,7 +86,7 @@ def merge(storage: SparkStorage, table: Table, settings: TableSettings, report: 
         columns = table.columns_in(small)
         order = [F.to_date(TIME), *(F.col(f"`{name}`") for name in (*settings.keys, TIME) if name in columns)]
         rows = table.read(storage, small, columns).coalesce(1).sortWithinPartitions(*order)
-        table.commit(table.state, [file for file, _ in table.write(storage, rows)], small, changes_data=False)
+        table.commit(table.state, table.write(storage, rows), small, changes_data=False)
 
 
 def expire(storage: SparkStorage, table: Table, settings: TableSettings, report: Report) -> None:
@@ -100,12 +99,11 @@ def expire(storage: SparkStorage, table: Table, settings: TableSettings, report:
         if file.times_us[1] >= first_us:
             tune(storage.spark, file.rows)
             rows = table.read(storage, [file], table.columns_in([file])).where(F.unix_micros(TIME) >= first_us)
-            kept = [one for one, _ in table.write(storage, rows.coalesce(1))]
+            kept = table.write(storage, rows.coalesce(1))
         # A recount would read the whole table.
         state, gone = table.state, rescued_in(table, [file]) - rescued_in(table, kept)
-        state = replace(
-            state, rescued=state.rescued - gone.total(), rescued_values=dict(Counter(state.rescued_values) - gone)
-        )
+        remaining = dict(Counter(state.rescued_values) - gone)
+        state = replace(state, rescued=state.rescued - gone.total(), rescued_values=remaining)
         table.commit(replace(state, expired_us=max(first_us, state.expired_us or first_us)), kept, [file])
 
 

@@ -1,7 +1,10 @@
-"""The arithmetic of aggregates, on arrays with one element per series and window, sorted by `id`.
+"""The arithmetic of aggregates, on NumPy record arrays with one element per series and window.
 
-A series is a key and a quantity. Its readings are ordered by time and then by value, so that the order of arrival
-decides nothing. A counter's steps within a window add up to `last - first + _resets`.
+A *series* is a key (a device) and a quantity. Its readings are ordered by time and then by value, so the order of
+arrival does not matter. The arrays are sorted by `id`, which packs the series' number above the window's start minute.
+
+A counter, such as an energy meter, may restart from zero. `_resets` is the amount that such restarts hide, so the
+counter's increase within a window is `last - first + _resets`.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ def is_in(values: Integers, ordered: Integers) -> NDArray[np.bool_]:
 
 
 def aligned(windows: Windows, wanted: Windows) -> Windows:
-    """Return the counterpart of each wanted window, which has no readings if there is none."""
+    """Return the element of `windows` with the id of each `wanted` window, or zeros where there is none."""
     found = np.zeros(len(wanted), _LAYOUT)
     found[among(wanted, windows)] = windows[among(windows, wanted)]
     return found
@@ -73,7 +76,7 @@ def run_starts(*columns: Integers) -> NDArray[np.bool_]:
 
 
 def resets(before: Values, after: Values) -> Values:
-    """Return by how much the rules' `counter_step` exceeds `after - before`."""
+    """Return what a counter's restart hides between two values: the rules' `counter_step` minus `after - before`."""
     return np.where(after >= np.minimum(before, RESET_BELOW * before), 0.0, before - np.minimum(after, 0))
 
 
@@ -95,10 +98,11 @@ def merged(old: Windows, new: Windows) -> Windows:
     both = one.copy()
     for name, reduction in (_REDUCTIONS | {"readings": np.add, "_resets": np.add}).items():
         both[name] = reduction(one[name], other[name])
-    is_known = ~np.isnan(one["first"])
+    is_known = ~np.isnan(one["first"])  # windows stored in format 1 lack `first` and `last`
     for end, earlier, later in (("first", other, one), ("last", one, other)):
         for name in (end, f"_{end}_time"):
             both[name] = np.where(is_known & _precedes(earlier, end, later, end), other[name], one[name])
+    # If even the drop from the maximum to the minimum is no restart, the order of the readings does not matter.
     between = np.where(resets(both["max"], both["min"]) == 0, 0.0, np.nan)
     for earlier, later in ((one, other), (other, one)):
         between = np.where(_precedes(earlier, "last", later, "first"), resets(earlier["last"], later["first"]), between)

@@ -12,9 +12,10 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
+from cluster.language.covering import names_of
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
-from cluster.language.normal import ABSENT, NOTHING, AnyAtom, GeoAtom, Kinds, NormalForm
+from cluster.language.normal import ABSENT, NOTHING, AnyAtom, Kinds, NormalForm
 from cluster.language.tree import EVERYTHING, Not, Tree
 from cluster.messages import Definition
 from cluster.mqtt.publishing import retained_key
@@ -97,16 +98,15 @@ class Privacy:
             hides_numbers=bool(settings.without or settings.coarsen),
             hides_publisher=self._hides_publisher,
         )
-        self.refusals = {name: why for name in settings.results if (why := self._refusal(name, conditions or {}))}
+        reasons = {name: refusal_of(name, conditions or {}, self._hiding) for name in settings.results}
+        self.refusals = {name: reason for name, reason in reasons.items() if reason}
         self._computed: dict[tuple[Definition, ...], Computed | None] = {(): None}
         """A cache of `_computed_by`."""
 
     def _tests_with(self, mappings: list[ValueMapping]) -> tuple[Callable[[str], bool], Callable[[str], bool]]:
         """Return the tests for the paths of removed and of coarsened values, with the copies that the mappings make."""
-        removed, coarsened = (
-            with_copies(self._is_removed, mappings),
-            with_copies(self._coarsened.__contains__, mappings),
-        )
+        removed = with_copies(self._is_removed, mappings)
+        coarsened = with_copies(self._coarsened.__contains__, mappings)
         return (
             lru_cache(CACHED_PATHS)(lambda path: self._is_removed(path) or path in removed),
             lru_cache(CACHED_PATHS)(lambda path: path in self._coarsened or path in coarsened),
@@ -149,9 +149,8 @@ class Privacy:
         """Return whether an atom that holds for what leaves also holds for the raw reading."""
         if isinstance(atom, Kinds) and atom.mask & ABSENT:
             return False
-        names = (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
         return not any(
-            name in self._coarsened or name in self.settings.set or name in (TOPIC, "value") for name in names
+            name in self._coarsened or name in self.settings.set or name in (TOPIC, "value") for name in names_of(atom)
         )
 
     def _apply_to_result(self, reading: Reading) -> Leaves | Withheld:
@@ -172,13 +171,10 @@ class Privacy:
         reading.key = reading.key and self._hashed(f"{name}/{reading.key.rpartition('/')[2]}")
         return self._changed(reading, account, computed)
 
-    def _refusal(self, name: str, definitions: Mapping[str, Definition]) -> str:
-        return refusal_of(name, definitions, self._hiding)
-
     def _computed_by(self, definitions: tuple[Definition, ...]) -> Computed | None:
         """Describe the results of the first definition, or return None if they must stay."""
         if definitions not in self._computed:
-            is_refused = self._refusal(definitions[0].name, {one.name: one for one in definitions})
+            is_refused = refusal_of(definitions[0].name, {one.name: one for one in definitions}, self._hiding)
             self._computed[definitions] = None if is_refused else computed_of(definitions, self._coarsened)
         return self._computed[definitions]
 
