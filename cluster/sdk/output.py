@@ -1,4 +1,4 @@
-"""Reads the matched output without Spark. Requires PyArrow."""
+"""Reads the matched output without Spark. Requires PyArrow and NumPy."""
 
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.payloads import original_payload

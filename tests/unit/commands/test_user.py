@@ -222,7 +222,12 @@ def test_what_a_user_may_do_is_explained(path: Path) -> None:
         assert (result.exit_code, result.stdout) == (code, said)
     user("disable", "roof")
     assert user("check", "roof", "--receive", '{"district": 3}').stdout == "no: roof is disabled\nyes\n"
-    for words in (("--publish", "{"), ("--publish", "[1]"), ("--publish", '{"a": {"b": [1]}}'), ("--filter", "no2 >")):
+    for words in (
+        ("--publish", "{"),
+        ("--publish", "[1]"),
+        ("--publish", '{"a": {"b": [1e999]}}'),
+        ("--filter", "no2 >"),
+    ):
         result = user("check", "roof", *words)
         assert (result.exit_code, "Error: " in result.stderr) == (1, True)
 
