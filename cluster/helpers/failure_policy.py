@@ -1,7 +1,7 @@
 """Decides whether a failed delivery is the item's fault or the destination's, for sinks, uplinks and links.
 
 The caller holds an ordered queue. It sends at most `limit` items from the head, removes those that have arrived, and
-reports the result. Only the head can become a dead letter.
+reports the result. Only the head can become a dead letter: an item that is set aside so that the rest can proceed.
 
     failure   several items were sent          one item was sent
     outage    send half after a growing delay  retry after a growing delay, until `give_up_s`
@@ -91,7 +91,7 @@ class FailurePolicy:
         self.is_in_doubt = False
         """Whether the caller should probe during the delay that `failed` has just returned."""
         self.tried = 0
-        """How many items at the head of the queue have failed in doubt, and thus the index of the next probe."""
+        """The index of the next item to probe. All earlier items have failed while the head was in doubt."""
         self._tried_s = 0.0
         self._last_attempts = 0
         """How many items at the head of the queue become dead letters if they fail again."""

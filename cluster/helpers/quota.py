@@ -1,8 +1,8 @@
 """Gives each user a share of a pool that all users draw from.
 
 Anybody may use a pool up to its limit, because a whole fleet may log in as one user. Beyond the limit lies a reserve of
-another quarter, for the users who hold little: those who would have at most half of what the others leave of the limit
-and the reserve together. If one user has filled the pool, a second one therefore gets an eighth, a third one a
+another quarter. A user may draw on it until they hold half of the capacity, reserve included, that the other users do
+not hold. If one user has filled the pool, a second one therefore gets an eighth, a third one a
 sixteenth, and so on. Equal shares would need the number of users, and would leave most of the pool unused.
 """
 

@@ -15,10 +15,7 @@ Value = bool | int | float | str | None
 Pairs = list[tuple[str, Any]]
 
 BROKEN: Final = math.nan
-"""The placeholder for a malformed value in a payload.
-
-NaN never becomes an attribute, so the value is skipped and counted.
-"""
+"""The placeholder for a malformed value. NaN never becomes an attribute, so the value is skipped and counted."""
 
 CUT: Final = "payload.cut"
 """The attribute with the number of values that a reading has lost to a limit. A complete reading lacks it."""

@@ -1,7 +1,8 @@
 """Decides whether a message is a reading, and which device it belongs to. `spark/devices.py` is the Spark version.
 
-The first broker recognises wills and a preset's side topics, and marks them in their content (`wire/content.py`). An
-attribute would be simpler, but would change what subscribers and sinks receive. Ordinary readings have no mark.
+A *side topic* carries a device's other messages, such as commands or its online status (`presets.py`). The first broker
+marks these messages and MQTT wills in their content (`wire/content.py`). An attribute would be simpler, but would
+change what subscribers and sinks receive. Ordinary readings have no mark.
 
 The functions take a publication or a row of the matched output from which the content has not been removed.
 """
@@ -17,7 +18,7 @@ from cluster.wire.content import about_of
 READING: Final = "reading"
 FALLBACKS: Final = ("device", "topic")
 SPARKPLUG_TYPE: Final = r"spBv1\.0/([^/]*/)[ND](?:BIRTH|DEATH|DATA|CMD)/"
-"""Replacing this by its group leaves GROUP/NODE/DEVICE of a topic. Sparkplug's `device` is unique only in its node."""
+"""Reduces a Sparkplug topic to GROUP/NODE/DEVICE, because the device's name alone is unique only within its node."""
 
 
 def message_kind(attributes: Mapping[str, Any]) -> str:

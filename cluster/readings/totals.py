@@ -20,10 +20,7 @@ from typing import Final
 from cluster.readings.rows import RowBatch
 
 HELD_MAX: Final = 64
-"""Maximum number of consecutive rows that can be treated as summary rows.
-
-A longer run of such rows is taken to be readings.
-"""
+"""Maximum number of consecutive summary rows. A longer run is taken to be readings."""
 
 _LABEL = re.compile(
     r"""^[ *=]*(?:
@@ -117,10 +114,7 @@ class _Sorter:
             yield RowBatch([row], [line], is_summary=is_summary)
 
     def _is_out_of_place(self, row: list[str]) -> bool:
-        """Return whether the row has its label in a column that normally holds numbers or dates.
-
-        The most recent data row determines what the column holds.
-        """
+        """Return whether the row's label is in a column where the latest data row has a number or a date."""
         above = self._above_label(row)
         return bool(_DATE.search(above) or (_AMOUNT.match(above) and not _WORD.search(above)))
 

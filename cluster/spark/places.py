@@ -59,12 +59,12 @@ def _in_box(box: WithinBox, y: Column, x: Column) -> Column:
 
 def _in_circle(circle: NearPoint, y: Column, x: Column) -> tuple[Column, Column]:
     """Return whether a position seems to be inside, and whether it is too close to the boundary to be sure."""
-    turn = F.abs(x - circle.centre_longitude)
-    turn = F.when((F.abs(y) == 90) | F.lit(abs(circle.centre_latitude) == 90), 0.0).otherwise(F.least(turn, 360 - turn))
-    rise, run = F.sin((y - circle.centre_latitude) * _RADIANS / 2), F.sin(turn * _RADIANS / 2)
-    chord = rise * rise + F.cos(y * _RADIANS) * math.cos(math.radians(circle.centre_latitude)) * run * run
+    dlon = F.abs(x - circle.centre_longitude)
+    dlon = F.when((F.abs(y) == 90) | F.lit(abs(circle.centre_latitude) == 90), 0.0).otherwise(F.least(dlon, 360 - dlon))
+    rise, run = F.sin((y - circle.centre_latitude) * _RADIANS / 2), F.sin(dlon * _RADIANS / 2)
+    haversine = rise * rise + F.cos(y * _RADIANS) * math.cos(math.radians(circle.centre_latitude)) * run * run
     limit = math.sin(min(circle.metres / (2 * EARTH_RADIUS_METRES), math.pi / 2)) ** 2
-    return chord <= limit, F.abs(chord - limit) <= _CIRCLE_ERROR * limit + UNDERFLOW
+    return haversine <= limit, F.abs(haversine - limit) <= _CIRCLE_ERROR * limit + UNDERFLOW
 
 
 def _in_area(wkt: str, y: Column, x: Column) -> tuple[Column, Column]:
@@ -75,6 +75,7 @@ def _in_area(wkt: str, y: Column, x: Column) -> tuple[Column, Column]:
     polygons = [[[[*a, *b] for a, b in pairwise(ring)] for ring in polygon] for polygon in read_wkt(wkt)]
 
     def products(edge: Column) -> tuple[Column, Column]:
+        """Return the two terms of the cross product, whose sign shows on which side of the edge the position is."""
         return (edge[2] - edge[0]) * (y - edge[1]), (edge[3] - edge[1]) * (x - edge[0])
 
     def touches(edge: Column) -> Column:

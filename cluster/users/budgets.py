@@ -10,10 +10,7 @@ from cluster.users.document import Limits
 BURST_MS: Final = 1000
 """A user can save up unused publish rate for at most this long."""
 REFUSED_COUNTS: Final = 100
-"""The number of rate limit tokens that a refused publication costs.
-
-The cost is capped at the tokens of one second.
-"""
+"""The tokens that a refused publication costs, up to one second's worth."""
 RATE: Final = 10_000
 """The token rate per second that throttles refused publications of users without a rate limit.
 
@@ -22,10 +19,7 @@ Their accepted publications do not count against it.
 
 FAILURES: Final = 10
 FAILURES_MS: Final = 60_000
-"""The time window of the failed-login limit.
-
-Each (user, address) pair is allowed FAILURES failed logins in this time.
-"""
+"""Each (user, address) pair is allowed FAILURES failed logins in this time."""
 FAILING_MAX: Final = 100_000
 """Maximum (user, address) pairs whose failed logins are tracked, at about 300 bytes each. The oldest go first."""
 
@@ -64,32 +58,28 @@ class PublishingBudget:
     """One user's publish rate limits, shared by all of that user's connected clients."""
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
-        """Create the token buckets for a role's limits.
-
-        Refused publications are throttled even if the role has no rate limit.
-        """
         self.clients = 0
         self.rates = limits.rates
-        self._counts = limits.publications_per_s is not None
+        self._is_limited = limits.publications_per_s is not None
         rate = RATE if limits.publications_per_s is None else limits.publications_per_s
         self._publications = Bucket(rate, BURST_MS, now_ms)
-        self._refused_counts = min(REFUSED_COUNTS, rate)
+        self._refusal_cost = min(REFUSED_COUNTS, rate)
         self._bytes = None if limits.bytes_per_s is None else Bucket(limits.bytes_per_s, BURST_MS, now_ms)
 
     def publish(self, count: int, size: int, now_ms: int) -> None:
-        if self._counts:
+        if self._is_limited:
             self._publications.spend(count, now_ms)
         if self._bytes is not None:
             self._bytes.spend(size, now_ms)
 
     def refuse(self, count: int, now_ms: int) -> None:
         """Charge refused publications to the rate limit, at a higher price because they cost the cluster more."""
-        self._publications.spend(count * self._refused_counts, now_ms)
+        self._publications.spend(count * self._refusal_cost, now_ms)
 
     def available(self, now_ms: int) -> tuple[int | None, int | None]:
         """Return how many (publications, bytes) each client may send now. None means unlimited."""
         left = self._publications.refill(now_ms)
-        publications = None if left >= 0 and not self._counts else max(0, int(left))
+        publications = None if left >= 0 and not self._is_limited else max(0, int(left))
         size = None
         if self._bytes is not None:
             size = max(0, int(self._bytes.refill(now_ms)))
@@ -103,7 +93,7 @@ class PublishingBudget:
     def used_up(self, now_ms: int) -> list[str]:
         """Return the names of the limits that currently throttle the user's publishers."""
         buckets = {
-            "publications_per_s" if self._counts else "refused_publications": self._publications,
+            "publications_per_s" if self._is_limited else "refused_publications": self._publications,
             "bytes_per_s": self._bytes,
         }
         return [name for name, bucket in buckets.items() if bucket is not None and bucket.is_low(now_ms)]

@@ -41,10 +41,8 @@ def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
             pairs.append(f"{literal(name)}, CASE {' '.join(cases)} END")
     is_failure = f"startswith(name, '{FAILED_PREFIX}') AND one = '{FAILED}'"
     chosen = f"coalesce(own, IF(isnull(one) OR {is_failure}, NULL, array({_GUESS}, one)))"
-    from_columns = f"CAST(map({', '.join(pairs)}) AS map<string, array<string>>)"
-    return _log_rows(
-        rows, f"map_zip_with({from_columns}, coalesce({RESCUED}, map()), (name, own, one) -> {chosen})", state
-    )
+    typed = f"CAST(map({', '.join(pairs)}) AS map<string, array<string>>)"
+    return _log_rows(rows, f"map_zip_with({typed}, coalesce({RESCUED}, map()), (name, own, one) -> {chosen})", state)
 
 
 def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
@@ -62,11 +60,11 @@ def _log_rows(rows: DataFrame, values: str, state: State) -> DataFrame:
     origin = (f"{filled.get(one, one)} AS {name}" for one, name in ORIGIN.items())
     kept = [identifier(one) for one in rows.columns if one.startswith(KEPT)]
     rows = rows.selectExpr(TIME, *origin, *kept, f"{values} AS sent")
-    entries = {at: f"map_filter(sent, (name, one) -> one[0] = '{at}')" for at in (*_TYPES, "nulls")}
+    parts = {at: f"map_filter(sent, (name, one) -> one[0] = '{at}')" for at in (*_TYPES, "nulls")}
     maps = (
-        f"transform_values({entries[at]}, (name, one) -> CAST(one[1] AS {kind})) AS {at}" for at, kind in _TYPES.items()
+        f"transform_values({parts[at]}, (name, one) -> CAST(one[1] AS {kind})) AS {at}" for at, kind in _TYPES.items()
     )
-    rows = rows.selectExpr("*", *maps, f"map_keys({entries['nulls']}) AS nulls")
+    rows = rows.selectExpr("*", *maps, f"map_keys({parts['nulls']}) AS nulls")
     # A device's usable timestamp is stored only as the row's time.
     name, fallback = state.definition["time"], event_time(ReadingColumns(), F.lit(None).cast("timestamp"))
     stamp = F.create_map(F.lit(name), F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'"))

@@ -6,8 +6,8 @@ There are three kinds of evidence:
 * **The payload reader's report**, for a reading that still has its payload.
 * **Equal values**, for what the report does not cover: a reading of a split message, a webhook's uplink, a condition's
   result, or a copy that the payload rules of another cluster have made. Values are also equal by chance, and removing
-  those would lose data and reveal the hidden value. So one of the two names must be one that a reader may have made.
-  If that can be any name, a boolean or a small number is no evidence either way, and the reading stays.
+  those would lose data and reveal the hidden value. So they count only if decoding may have created one of the names.
+  If it may have created any name, an equal boolean or small number proves nothing, and the reading is withheld.
 """
 
 from __future__ import annotations
@@ -74,12 +74,12 @@ class Account:
         self.meaning = meaning = payloads.meaning(topic) if type(topic) is str else _NO_TOPIC
         # A gateway further down, or the source of a link, has its own rules.
         self._knows_rules = knows_rules and EDGE_TIME not in raw and ORIGIN_TIME not in raw
-        # The payload of a split reading is written from its attributes, so it does not show which are copies.
-        may_be_written = meaning.split or not self._knows_rules or CUT in raw
-        self._is_written = content is None or (may_be_written and is_reading_payload(content.payload, raw))
-        self.may_copy_any = self._has_topic and self._is_written and not self._knows_rules
+        # The payload of a split reading is generated from its attributes, so it does not show which are copies.
+        may_generate = meaning.split or not self._knows_rules or CUT in raw
+        self._is_generated = content is None or (may_generate and is_reading_payload(content.payload, raw))
+        self.may_copy_any = self._has_topic and self._is_generated and not self._knows_rules
         self._report = report = self._describe(reading, payloads)
-        self.is_blind = CUT in raw if report is None or self._is_written else report.is_blind
+        self.is_blind = CUT in raw if report is None or self._is_generated else report.is_blind
         self.seen: dict[str, Any] = meaning.attributes | raw
         # A value that did not become an attribute is still in the payload, so the privacy rules must see its name.
         if report is not None and (report.skipped or CUT in raw):
@@ -92,7 +92,7 @@ class Account:
     def _describe(self, reading: Reading, payloads: PayloadReader) -> Described | None:
         """Decode the payload again for the reader's report, or return None if there can be none."""
         content, topic = reading.content, reading.attributes.get(TOPIC)
-        if not content or type(topic) is not str or (self.meaning.split and self._is_written):
+        if not content or type(topic) is not str or (self.meaning.split and self._is_generated):
             return None
         if self.meaning.format == "sparkplug" or is_sparkplug_topic(topic):
             return None  # only the broker has the Sparkplug aliases
@@ -140,27 +140,27 @@ class Account:
         return found
 
     def copies(self, names: set[str]) -> set[str]:
-        """Return the names that have the value of one of these."""
+        """Return the attributes that repeat the value of one of `names`."""
         report, seen = self._report, self.seen
         if not (names and self._has_topic):  # the attributes of other readings are the publisher's own
             return set()
         shared = report.shared if report else {}
         found = {one for name in names for one in shared.get(name, ()) if one in seen} if shared else set()
         # The report covers every attribute, so it lists all copies. Comparing values would only add chance matches.
-        if report and not self._is_written and self._knows_rules and self._raw.keys() <= report.attributes.keys():
+        if report and not self._is_generated and self._knows_rules and self._raw.keys() <= report.attributes.keys():
             return found
         # `made` collects the names that a reader or a payload rule may have created. Equal values are evidence only for
         # such a name.
         made = set()
         if report is not None:
-            made = set(map(_last, self._raw)) - set(map(_last, report.attributes))
+            made = set(map(_leaf, self._raw)) - set(map(_leaf, report.attributes))
             # A rule's copy also replaces a value of the same name in the payload.
-            made |= {_last(name) for name, value in self._raw.items() if report.attributes.get(name, value) != value}
-        made |= MADE_NAMES if self._is_written else set()
+            made |= {_leaf(name) for name, value in self._raw.items() if report.attributes.get(name, value) != value}
+        made |= MADE_NAMES if self._is_generated else set()
         sources = self.meaning.mapping.sources if self.meaning.mapping else {}
 
         def may_be_copy(name: str, of: str) -> bool:
-            return _last(name) in made or of.endswith(f".{name}") or of in sources.get(name, ())
+            return _leaf(name) in made or of.endswith(f".{name}") or of in sources.get(name, ())
 
         # A copy may have been converted, as from text to a number, so each private value is looked up in all its forms.
         private: dict[Any, list[str]] = {}
@@ -218,5 +218,5 @@ def _is_common(spelling: Any) -> bool:
     return type(spelling) is tuple or (type(spelling) is not str and spelling % 1 == 0 and int(spelling) in SMALL)
 
 
-def _last(name: str) -> str:
+def _leaf(name: str) -> str:
     return name.rpartition(".")[2]

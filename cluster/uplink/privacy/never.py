@@ -1,4 +1,4 @@
-"""Tests the rule `never`, for the readings that leave and for the input of the conditions whose results leave."""
+"""Evaluates the privacy rule `never`, on outgoing readings and on the input of conditions with outgoing results."""
 
 from __future__ import annotations
 
