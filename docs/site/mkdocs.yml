@@ -16,9 +16,6 @@ extra_css: [site/style.css]
 markdown_extensions:
   - sane_lists
   - toc: {permalink: "#"}
-plugins:
-  # Splitting at dots lets `timing.role_lost_ms` find the key `role_lost_ms` in its table.
-  - search: {separator: '[\s.-]+'}
 
 strict: true
 validation:
