@@ -50,7 +50,7 @@ def test_a_rule_restored_from_disk_emits_the_same_results(rule, tmp_path, monkey
                 writes = []
                 saved = RunningRule(query, now_us)
                 recorder = RuleRecorder(saved)
-                recorder.read(store.read().sessions[0].rule_subscriptions[0])
+                recorder.read(store.read().sessions[0].rule_states[0])
                 assert (saved.rows, saved.waiting(), saved.size) == (whole.rows, whole.waiting(), whole.size)
                 for running_rule in (saved, whole):
                     running_rule.pause(now_us, now_us + SECOND)

@@ -24,7 +24,7 @@ def valid_not_restored(replace: Replace) -> None:
     original = RetainedStore.restore
 
     def restore(self: RetainedStore, recovered: Recovered, *arguments: Any) -> None:
-        original(self, recovered._replace(valid=[]), *arguments)
+        original(self, recovered._replace(retained=[]), *arguments)
 
     replace(RetainedStore, "restore", restore)
 

@@ -14,7 +14,8 @@ from cluster.connection_point.view_changes import ViewChanges
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.transition import Transition, TransitionPhase
 from cluster.exit_point.handover import Handover
-from cluster.exit_point.machine import ExitPoint, Share
+from cluster.exit_point.machine import ExitPoint
+from cluster.exit_point.shares import BatchShare
 from cluster.matcher import transfer
 from cluster.matcher.leftovers import Leftovers
 from cluster.matcher.machine import Matcher
@@ -334,7 +335,7 @@ def release_by_completion(replace: Replace) -> None:
         share = stream.shares.get(result.sequence)
         if share is None:
             count = sum(run.count for run in result.runs)
-            share = stream.shares[result.sequence] = Share(frozenset(result.expect), result.runs, count)
+            share = stream.shares[result.sequence] = BatchShare(frozenset(result.expect), result.runs, count)
         share.results[matcher.slot] = result
         if len(share.results) == len(share.expect):
             del stream.shares[result.sequence]

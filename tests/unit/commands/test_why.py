@@ -297,7 +297,9 @@ def test_the_second_example_of_the_manual(admin: FakeAdmin, tmp_path: Path, monk
 def test_the_manual_names_every_code() -> None:
     import cluster.language.why
 
-    codes = set(re.findall(r'Verdict\(\s*"(\w+)"', Path(cluster.language.why.__file__).read_text(encoding="utf-8")))
+    codes = set(
+        re.findall(r'DeliveryOutcome\(\s*"(\w+)"', Path(cluster.language.why.__file__).read_text(encoding="utf-8"))
+    )
     assert len(codes) > 10
     assert codes <= set(re.findall(r"`(\w+)`", MANUAL))
     assert codes <= set(re.findall(r"^    (\w+) ", cluster.language.why.__doc__ or "", flags=re.M))

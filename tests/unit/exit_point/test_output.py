@@ -149,7 +149,7 @@ def test_what_matched_nothing_at_first_is_delivered_to_nobody_after_a_recovery(c
     before.join(result([run(first=1)], shown))
     before.join(result([run(first=2)], {0: {ANN: [1]}}, sequence=2))
     marks = WrittenMarks()
-    for append in before.add(AppendOutput):
+    for append in before.take(AppendOutput):
         marks.add(append.matched)
     bench = recovered(marks, config)
     rejoin(bench, [stored(first=1, count=3)], {place: {BOB: [7]} for place in range(3)})

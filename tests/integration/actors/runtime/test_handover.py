@@ -32,7 +32,7 @@ def received(actor):
 
 @conversation
 async def test_a_neighbour_gets_the_message_itself_and_another_process_a_copy():
-    async with actors(*PAIR, local_lanes=LocalLanes()) as (sender, near), actors(("exit_point", 1)) as (far,):
+    async with actors(*PAIR, handover=LocalLanes()) as (sender, near), actors(("exit_point", 1)) as (far,):
         await sender.connect(near)
         await sender.connect(far)
         message = Delivered([1])
@@ -46,7 +46,7 @@ async def test_a_neighbour_gets_the_message_itself_and_another_process_a_copy():
 @conversation
 async def test_a_long_queue_keeps_its_order_and_lets_the_event_loop_run(monkeypatch):
     monkeypatch.setattr(local_lanes, "RUN_NS", 0)
-    async with actors(*PAIR, local_lanes=LocalLanes()) as (sender, receiver):
+    async with actors(*PAIR, handover=LocalLanes()) as (sender, receiver):
         messages, seen = [Delivered([number]) for number in range(20)], set()
         sender.shell.perform([Connect(receiver.member), *(Send(receiver.peer, one) for one in messages), Flush()])
         while len(received(receiver)) < len(messages):
@@ -61,7 +61,7 @@ async def test_a_long_queue_keeps_its_order_and_lets_the_event_loop_run(monkeypa
 
 @conversation
 async def test_the_last_messages_of_a_slice_that_stops_arrive_before_its_link_is_down():
-    async with actors(*PAIR, local_lanes=LocalLanes()) as (sender, receiver):
+    async with actors(*PAIR, handover=LocalLanes()) as (sender, receiver):
         await sender.connect(receiver)
         sender.shell.perform([Send(receiver.peer, Delivered([1]))])
         await sender.shell.stop()
@@ -71,7 +71,7 @@ async def test_the_last_messages_of_a_slice_that_stops_arrive_before_its_link_is
 
 @conversation
 async def test_a_slice_that_is_gone_is_not_heard_until_it_has_restarted():
-    async with actors(*PAIR, (ACCESS_POINT, 2), local_lanes=LocalLanes()) as (old, receiver, new):
+    async with actors(*PAIR, (ACCESS_POINT, 2), handover=LocalLanes()) as (old, receiver, new):
         await old.connect(receiver)
         old.shell.perform([Send(receiver.peer, Delivered([1]))])
         receiver.shell.perform([Disconnect(old.member)])
@@ -86,7 +86,7 @@ async def test_a_slice_that_is_gone_is_not_heard_until_it_has_restarted():
 
 @conversation
 async def test_an_incarnation_in_another_process_replaces_a_neighbour():
-    async with actors(*PAIR, local_lanes=LocalLanes()) as (old, receiver), actors((ACCESS_POINT, 2)) as (new,):
+    async with actors(*PAIR, handover=LocalLanes()) as (old, receiver), actors((ACCESS_POINT, 2)) as (new,):
         await old.connect(receiver)
         await new.connect(receiver)
         await old.script.until(LaneDown(receiver.peer))

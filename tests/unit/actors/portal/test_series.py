@@ -20,7 +20,7 @@ def at(hour, value):
 
 
 def shown(stations, name="a"):
-    stations.add_changes()
+    stations.take_changes()
     return stations.rows[name]
 
 
@@ -97,7 +97,7 @@ def test_one_station_too_many_displaces_the_one_heard_longest_ago(monkeypatch):
     for names, kept in ((["a", "b", "a", "c", "x" * 257], ["a", "c"]), (["d"], ["c", "d"])):
         for name in names:
             stations.add(name, at(1, 1), RUN, 1)
-        changes = stations.add_changes()
+        changes = stations.take_changes()
         assert sorted(stations.rows) == kept
     assert (changes["a"], stations.crowded) == (None, True)
 
@@ -112,7 +112,7 @@ def crowd(monkeypatch, hours):
 def kept_after(stations, *readings):
     for name, reading in readings:
         stations.add(name, reading, RUN, reading.time_s)
-    stations.add_changes()
+    stations.take_changes()
     return "".join(sorted(stations.rows))
 
 
@@ -139,7 +139,7 @@ NOW, UNSET, FAR_AHEAD = 490_000, 263_000, 1_130_000  # hours: the years 2025, 20
 def clock_after(stations, names, hour, run, accepted_hour=NOW):
     for name in names:
         stations.add(name, at(hour, 1), run, 3600 * accepted_hour)
-    stations.add_changes()
+    stations.take_changes()
     return stations.clock_s / 3600
 
 

@@ -94,7 +94,7 @@ def test_similar_areas_share_a_picture_that_closes_after_its_last_viewer_and_let
         portal.refresh(now_ms)
     assert not portal.pictures
     stations.fill("a", [Measurement(2, 7, 40.4, -3.7)])
-    assert stations.add_changes()["a"].value == 7
+    assert stations.take_changes()["a"].value == 7
 
 
 def test_the_filter_of_a_widened_area_matches_the_corners_of_the_area_whatever_the_quantity_is_called():

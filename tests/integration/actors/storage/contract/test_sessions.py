@@ -40,7 +40,7 @@ def comparable(recovered):
     sessions = [
         one._replace(rule_states={n: rows for n, rows in one.rule_states.items() if rows}) for one in recovered.sessions
     ]
-    return recovered._replace(sessions=sessions, took=sorted(recovered.took), valid=sorted(recovered.retained))
+    return recovered._replace(sessions=sessions, took=sorted(recovered.took), retained=sorted(recovered.retained))
 
 
 def test_each_slot_holds_what_the_model_holds(config):
