@@ -8,7 +8,7 @@ _BROKER = "cryptography ray numpy llvmlite msgpack sortedcontainers yaml uvloop 
 EXTRA_OF = {
     **dict.fromkeys(_BROKER.split(), "broker"),
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
-    **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata"), "broker"),
+    **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata", "http_ece"), "broker"),
     "aiohttp": "web",
     **dict.fromkeys(("re2", "httptools"), "ngsi"),
     "psycopg": "postgres",
