@@ -73,6 +73,7 @@ def connect_sync(
     instance: int | None = None,
     first_sequence: int = 1,
     burst: bool | None = None,
+    flatten_lists: bool = False,
 ) -> BlockingClient:
     """Connect to a cluster and return a blocking client, for use as `with connect_sync(...) as client`.
 
@@ -100,6 +101,7 @@ def connect_sync(
         instance=instance,
         first_sequence=first_sequence,
         burst=burst,
+        flatten_lists=flatten_lists,
     )
     thread = LoopThread()
     try:
@@ -248,7 +250,7 @@ class BlockingClient:
         The iterable is read in the calling thread and may block. While the iterable blocks, the client sends the items
         that were already yielded.
         """
-        packer = AttributePacker(self._client.limits)
+        packer = AttributePacker(self._client.limits, flatten_lists=self._client._packer.flatten_lists)
         crossing = Crossing()
         future = self._thread.submit(self._client._publish_packed(crossing.batches(), ack, valid_for))
         future.add_done_callback(lambda _: crossing.abandon())

@@ -77,6 +77,7 @@ def connect(
     instance: int | None = None,
     first_sequence: int = 1,
     burst: bool | None = None,
+    flatten_lists: bool = False,
 ) -> Client:
     """Create a client for the cluster at `url`, for use as `async with connect(...) as client` or `await connect(...)`.
 
@@ -124,6 +125,8 @@ def connect(
             can republish the rest, in the same order, without loss or duplicates. Only one process may use an instance
             at a time, because two such processes keep taking over each other's connection.
         first_sequence: The sequence number of the first publication.
+        flatten_lists: Whether `publish` accepts lists, and names their elements as in an MQTT payload, such as
+            `power.0`. Otherwise, a list raises RejectedError.
         burst: Whether an overloaded cluster may send this client to a partner cluster; see `Client.partner`. Use True
             only if the client never publishes. None allows it if the user's role cannot publish. A durable client
             always stays.
@@ -261,7 +264,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         protocol.is_last_connection = is_new
         super().__init__(Channel(protocol), Notices(protocol), closes_held=held == "close")
         self._publishing = protocol.publishing
-        self._packer = AttributePacker()
+        self._packer = AttributePacker(flatten_lists=flatten_lists)
         self._sources = ClientSources(self._channel)
         self._url = url
         self._connect_timeout_s = connect_timeout_s

@@ -49,8 +49,9 @@ class PublishingClient:
         """Publish one reading, waiting first if the publish window is full or the client is reconnecting.
 
         Args:
-            attributes: Maps names to bool, int, float, str or None. Nested mappings and lists are flattened with dots.
-                A datetime becomes Unix seconds (UTC if it has no time zone), a date text, and a Decimal a number.
+            attributes: Maps names to bool, int, float, str or None. Nested mappings are flattened with dots, and so
+                are lists if the client has `flatten_lists`. A datetime becomes Unix seconds (UTC if it has no time
+                zone), a date text, and a Decimal a number.
             ack: When to return. "none": as soon as the publication is queued for sending; rejections are then only
                 counted, in `rejected` and `not_kept`. "matched": when the broker has queued the publication for all its
                 subscribers. "stored": when the publication is also on disk in the matched output, which includes

@@ -4,7 +4,7 @@ A publication is a flat map from names to bool, int64, uint64, finite float, str
 rejected:
 
     nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
-    lists, tuples       named as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
+    lists, tuples       with `flatten_lists`, as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
     other values        converted by `_plain_value`, or rejected
 
 A dict of plain values with previously seen names takes a fast path of about 1 µs for six attributes. Everything else
@@ -42,7 +42,8 @@ class Limits(msgspec.Struct, frozen=True):
 class AttributePacker:
     """Encodes publications. It is not thread-safe. `limits` may be replaced at any time."""
 
-    def __init__(self, limits: Limits | None = None) -> None:
+    def __init__(self, limits: Limits | None = None, *, flatten_lists: bool = True) -> None:
+        self.flatten_lists = flatten_lists
         self.limits = limits if limits is not None else Limits()
         self._encode = msgspec.msgpack.Encoder().encode
         # A cache of names that passed validation, cleared when it exceeds _KNOWN_NAMES.
@@ -129,6 +130,10 @@ class AttributePacker:
                     _check_name(name)
                 if isinstance(value, Mapping):
                     document[key] = self._flatten(value.items(), name + ".", depth + 1, flat)
+                elif not self.flatten_lists:
+                    raise RejectedError(
+                        f"attribute {_shown(name)} is a {_kind(value)}; connect with flatten_lists=True to publish it"
+                    )
                 else:
                     self._has_list = True
                     elements = ((str(index), element) for index, element in enumerate(value))

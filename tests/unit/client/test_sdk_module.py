@@ -88,7 +88,7 @@ def watch(client: BlockingClient, policy: Policy = "drop_newest") -> None:
 
 
 async def main() -> None:
-    async with LocalCluster() as cluster, cluster.connect("lab") as client:
+    async with LocalCluster() as cluster, cluster.connect("lab", flatten_lists=True) as client:
         await client.subscribe("t < 0", policy=latest_per_key("station"))
         warm = await client.subscribe((F.t > 1) & F.t.between(0, 9), policy="drop_oldest")
         reading = {"t": Decimal("1.5"), "time": datetime(2025, 6, 1, tzinfo=UTC), "power": [20, 0]}
