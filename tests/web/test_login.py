@@ -55,6 +55,17 @@ async def test_each_visitor_sees_its_own_on_the_map_in_history_downloads_and_sou
 
 
 @pytest.mark.full
+async def test_the_history_asks_for_a_login_while_the_map_has_no_public_user(tmp_path):
+    async with fleet_of(tmp_path, STORED) as fleet:
+        anybody, acme = await fleet.visitor(), await fleet.visitor("acme")
+        set_users(tmp_path, portal={"disabled": True})
+        for path in (chart("acme-1"), chart("acme-1", ".csv"), "/track?station=acme-1"):
+            answer = await anybody.get(path)
+            assert (answer.status, (await acme.get(path)).status) == (403, 200)
+            assert "needs a login" in (await answer.json())["error"]
+
+
+@pytest.mark.full
 async def test_a_truck_that_changes_customer_leaves_its_past_and_its_alarms_behind(tmp_path):
     async with fleet_of(tmp_path, STORED, quantities=["temp", "door"]) as fleet:
         await fleet.boss.define("warm", WARM)

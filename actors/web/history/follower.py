@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import math
 import sqlite3
 import time
 import weakref
@@ -86,7 +85,7 @@ class History:
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, quantities, limits or Limits())
-        self._visitor = visitor or Visitor(KnownUsers(config), config.web.user)
+        self.visitor = visitor or Visitor(KnownUsers(config), config.web.user)
         self._prepared: Path | None = None
         self._reader = ThreadPoolExecutor(1, "history")
         self._warning = ""
@@ -141,7 +140,7 @@ class History:
 
         Raises sqlite3.Error.
         """
-        if await self._permission() is None:
+        if await self.permission() is None:
             return None
         return (
             await self._read(lambda index: crossings_of(index, quantity, stations, round(until_s * 1000), most)) or []
@@ -149,32 +148,25 @@ class History:
 
     async def exists(self) -> bool:
         """Return whether an index for the visitor's permission has been started."""
-        permission = await self._permission()
+        permission = await self.permission()
         return permission is not None and self._path(permission).exists()
 
-    async def past_s(self) -> float:
-        """Return the maximum age of the readings that the visitor may see. A role's `past` limits logged-in users."""
-        if not self._visitor.is_logged_in:
-            return math.inf
-        permission = await self._visitor.permission()
-        return 0 if permission is None else math.inf if permission.past == "all" else permission.past_us / 1e6
-
     async def _read(self, query: Callable[[HistoryIndex], T]) -> T | None:
-        permission = await self._permission()
+        permission = await self.permission()
         if permission is None or not (path := self._path(permission)).exists():
             return None
-        past_s = await self.past_s()
-        after_ms = None if past_s == math.inf else round((time.time() - past_s) * 1000)
+        is_limited = self.visitor.is_logged_in and permission.past != "all"
+        after_ms = round(time.time() * 1000 - permission.past_us / 1000) if is_limited else None
         return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query, after_ms)
 
-    async def _permission(self) -> Permission | None:
+    async def permission(self) -> Permission | None:
         """Return the permission that determines which readings the visitor may see.
 
         Returns None if the cluster has no output log, or if the user is missing, disabled or may read no past.
         """
-        if self.config.output.path is None or await self.past_s() == 0:
-            return None
-        return await self._visitor.permission()
+        permission = None if self.config.output.path is None else await self.visitor.permission()
+        # A role's `past` limits only logged-in users, so that the public map has charts.
+        return None if permission and self.visitor.is_logged_in and not permission.past_us else permission
 
     def _path(self, permission: Permission) -> Path:
         names = self._columns
@@ -199,7 +191,7 @@ class History:
 
     async def catch_up(self, max_age_s: float = 0.0) -> None:
         """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""
-        while (permission := await self._permission()) is not None:
+        while (permission := await self.permission()) is not None:
             path = self._path(permission)
             try:
                 async with _writing.setdefault(path, asyncio.Lock()):

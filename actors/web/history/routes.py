@@ -23,6 +23,8 @@ from cluster.readings.limits import load_limits
 
 WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
 """Maximum requests waiting for the index, in total and per address. Further requests get status 503."""
+NO_PAST = "this user reads no stored publications (the key 'past' of its role)"
+NO_LOGIN = "the history needs a login (POST /login), because the public map's user (web.user) is missing or disabled"
 
 
 class TrackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -110,8 +112,8 @@ class ChartRoutes:
             offered = ", ".join(sorted(self._history.quantities))
             reason = f"quantity is {asked.quantity[:100]!r}; expected one of {offered}, or add it to web.quantities"
             raise _refusal(web.HTTPNotFound, reason)
-        if await self._history.past_s() == 0:
-            raise _refusal(web.HTTPForbidden, "this user reads no stored publications (the key 'past' of its role)")
+        if await self._history.permission() is None:
+            raise _refusal(web.HTTPForbidden, NO_PAST if self._history.visitor.is_logged_in else NO_LOGIN)
         address = visitor_address(request, self._config.web)
         if self._waiting[address] >= WAITING_PER_ADDRESS or self._waiting.total() >= WAITING_MAX:
             raise _refusal(web.HTTPServiceUnavailable, "too many requests wait for the history; try again in a second")
