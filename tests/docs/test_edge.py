@@ -1,7 +1,6 @@
 """The examples of the pages about the edge and its privacy rules behave as described."""
 
 import json
-import shlex
 
 import pytest
 from click.testing import CliRunner
@@ -10,7 +9,7 @@ from actors.cli import main
 from cluster.uplink.status import EXPLANATIONS
 from tests.support.manual import blocks, code, page, table
 
-PRIVACY, HOW_TO = page("reference/privacy.md"), page("how-to/raspberry-pi-gateway.md")
+PRIVACY = page("reference/privacy.md")
 
 
 def check(folder, text, *words):
@@ -33,9 +32,3 @@ def test_the_table_shows_what_leaves(tmp_path, measured, leaves):
 def test_the_alarm_example_is_valid_and_every_counter_is_listed(tmp_path):
     check(tmp_path, blocks(PRIVACY, "yaml")[1])
     assert {code(rule) for rule, _ in table(PRIVACY, "rule", "the reading stayed because")} == EXPLANATIONS.keys()
-
-
-def test_the_gateway_hides_the_name_and_the_door(tmp_path):
-    (commands,) = (one for one in blocks(HOW_TO, "sh") if "edge check" in one)
-    air, door = (check(tmp_path, *blocks(HOW_TO, "yaml"), *shlex.split(line)[4:]) for line in commands.splitlines())
-    assert (air["attributes"]["topic"], air["removed"], door["rule"]) == ("house-7/kitchen/air", ["name"], "never")

@@ -46,7 +46,7 @@ def test_commands_and_their_options_exist(line):
 
 @pytest.mark.parametrize(
     "name",
-    ["connect-devices", "connect-fiware", "publish-a-map", "analyse-with-spark", "write-alarms", "../reference/sinks"],
+    ["connect-fiware", "publish-a-map", "analyse-with-spark", "../reference/sinks"],
 )
 def test_configurations_are_valid(name):
     examples = blocks(page(f"how-to/{name}.md"), "yaml")

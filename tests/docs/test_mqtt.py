@@ -31,9 +31,3 @@ def test_the_example_rules_and_devices_place_a_reading(tmp_path) -> None:
     assert reader.attributes("tele/shed/SENSOR", b'{"t":1}').items() >= {"lat": 40.4238, "district": "Centro"}.items()
     feature = b'{"id":"n1","geometry":{"coordinates":[-3.7,40.4]},"properties":{"no2":3}}'
     assert reader.attributes("geo", feature) == {"station": "n1", "lat": 40.4, "lon": -3.7, "no2": 3, "topic": "geo"}
-
-
-def test_the_configuration_opens_a_port_for_others() -> None:
-    example = manual.marked("how-to/connect-devices.md", "port")
-    config = config_from(yaml.safe_load(example.strip().removeprefix("```yaml").removesuffix("```")))
-    assert (config.client_port.host, config.mqtt.port) == ("0.0.0.0", 8883)

@@ -174,6 +174,12 @@ class Terminal:
         wait_for(lambda: text in self._err.read_text() or self.process.poll() is not None, self._err.read_text)
         assert text in self._err.read_text()
 
-    def output(self):
-        assert self.process.wait(WAIT_LIMIT_S) == 0, self._err.read_text()
-        return self._out.read_text("utf-8-sig").splitlines()
+    def messages(self):
+        return self._err.read_text()
+
+    def output_so_far(self):
+        return self._out.read_text("utf-8-sig")
+
+    def output(self, status=0):
+        assert self.process.wait(WAIT_LIMIT_S) == status, self.messages() + self.output_so_far()
+        return self.output_so_far().splitlines()

@@ -1,82 +1,214 @@
-"""Runs the tutorial's commands in an empty folder, and compares their output with what the tutorial shows.
+"""Follows the tutorial and the first five guides in one folder, and compares the output with what the pages promise.
 
-The installation step is left out, and free ports replace the default ones.
+Each function unpacks all shell blocks of its page, so a new block fails the test until it is handled. A name with an
+underscore marks a block that installs software, needs Grafana or systemd, or is run in `tests/docs` or `tests/spark`.
 """
 
+import contextlib
 import csv
 import json
-import os
+import re
 import shutil
-import sys
-from pathlib import Path
 
+import psycopg
 import pytest
 
-from bench.common.process import free_ports
-from tests.live.support import Terminal
+from cluster.config import load_config
+from tests.live.manual_support import Reader, first_lines
 from tests.support.manual import blocks, page
-from tests.support.processes import end
+from tests.support.outside import needs_programs
 from tests.support.waiting import wait_for
 
-pytestmark = [
-    pytest.mark.live,
-    pytest.mark.skipif(
-        not (shutil.which("mosquitto_pub") and shutil.which("curl")), reason="apt-get install mosquitto-clients curl"
-    ),
-]
+TUTORIAL = "start/tutorial.md"
+GUIDES = re.findall(r"^[1-5]\. \[.+?\]\((how-to/.+?)\)", page("README.md"), re.MULTILINE)
 
 
-def test_from_a_device_to_an_alarm_to_a_chart_to_a_webhook(tmp_path):
-    port = free_ports(4)
-    text = page("start/tutorial.md").replace("1883", str(port + 1)).replace("7380", str(port + 2))
-    text = text.replace("8099", str(port + 3))
-    ports = f"client_port: {{port: {port}}}\nmqtt: {{port: {port + 1}}}\nweb: {{port: {port + 2}}}\n"
-    text = text.replace("name: tutorial\n", f"name: tutorial\n{ports}metrics: {{port: 0}}\n")
-    _install, up, device, subscribe, publish, define, watch, publish_more, download, listen, add_sink, stop = blocks(
-        text, "sh"
-    )
-    reading, alarms, (webhook,) = ([json.loads(line) for line in block.splitlines()] for block in blocks(text, "json"))
-    environment = os.environ | {
-        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
-        "KITTIWAKE_URL": f"kittiwake://127.0.0.1:{port}",
-        "no_proxy": "127.0.0.1",
-    }
-    terminals = []
+def parsed(lines):
+    return [json.loads(line) for line in lines]
 
-    def start(commands):
-        terminals.append(Terminal(commands, tmp_path, environment, len(terminals)))
-        return terminals[-1]
 
-    try:
-        broker = start(up)
-        for line in blocks(text, "text")[0].splitlines():
-            broker.wait_until_it_prints(line.removesuffix("KEY"))
-        start(device).output()
+def tutorial_block(word):
+    (found,) = (block for block in blocks(page(TUTORIAL), "sh") if word in block)
+    return found
 
-        subscriber = start(subscribe)
-        subscriber.wait_until_it_prints("subscribed")
-        start(publish).output()
-        assert [json.loads(line) for line in subscriber.output()] == reading
 
-        start(define).output()
-        subscriber = start(watch)
-        subscriber.wait_until_it_prints("subscribed")
-        start(publish_more).output()
-        results = [json.loads(line) for line in subscriber.output()]
-        assert [{key: result[key] for key in alarms[0]} for result in results] == alarms
+def wait_for_console(reader, screen, text):
+    """Request a screen's data with the address and the key that the broker has printed, until it contains the text."""
+    address, key = re.search(r"the console: (\S+)#(\S+)", reader.broker.messages()).groups()
+    request = f"curl -H 'X-Kittiwake-Token: {key}' -H 'Content-Type: application/json' -d {{}} {address}/{screen}"
+    wait_for(lambda: text in "".join(reader.run(request)), lambda: reader.run(request))
 
-        def charted():
-            return [float(row["value"]) for row in csv.DictReader(start(download).output())]
 
-        published = [float(word) for word in (publish + publish_more).split() if word.isdigit()]
-        wait_for(lambda: charted() == published, lambda: f"the chart has {charted()}")
+def tutorial(reader, text):
+    _install, up, device, subscribe, publish, define, watch, spike, download, listen, sink, stop = blocks(text, "sh")
+    reading, alarms, (webhook,) = (parsed(block.splitlines()) for block in blocks(text, "json"))
+    reader.start_broker(up)
+    for line in blocks(text, "text")[0].splitlines():
+        reader.broker.wait_until_it_prints(reader.with_ports(line.removesuffix("KEY")))
+    reader.run(device)
 
-        receiver = start(listen)
-        start(add_sink).output()
-        assert json.loads(receiver.output()[0]).items() >= webhook.items()
+    subscriber = reader.subscribe(subscribe)
+    reader.run(publish)
+    assert parsed(subscriber.output()) == reading
 
-        start(stop).output()
-        broker.output()
-    finally:
-        for terminal in terminals:
-            end(terminal.process)
+    reader.run(define)
+    subscriber = reader.subscribe(watch)
+    reader.run(spike)
+    assert [{key: result[key] for key in alarms[0]} for result in parsed(subscriber.output())] == alarms
+
+    def charted():
+        return [float(row["value"]) for row in csv.DictReader(reader.run(download))]
+
+    wait_for_console(reader, "devices", '"roof"')
+    wait_for_console(reader, "alarm-history", '"smog"')
+    published = [float(word) for word in (publish + spike).split() if word.isdigit()]
+    wait_for(lambda: charted() == published, lambda: f"the chart has {charted()}")
+
+    receiver = reader.start(listen)
+    reader.run(sink)
+    assert json.loads(receiver.output()[0]).items() >= webhook.items()
+
+    reader.run(stop)
+    reader.broker.output()
+    reader.broker = None
+
+
+def connect_devices(reader, text):
+    up, mqtt, zigbee, shell = blocks(text, "sh")
+    reader.start_broker(up)
+    subscribe, publish = mqtt.splitlines()
+    subscriber = reader.start(subscribe)
+    # mosquitto_sub does not report that it has subscribed, so the device repeats its reading.
+    wait_for(lambda: reader.run(publish) or subscriber.output_so_far(), subscriber.messages)
+    assert 'air/28 {"no2": 45.5' in first_lines(subscriber, 1)[0]
+
+    reader.add_settings(*blocks(text, "yaml"))
+    assert json.loads(reader.run(zigbee)[-1]).items() >= {"station": "cellar", "lat": 40.41}.items()
+
+    subscriber = reader.subscribe("kittiwake sub 'exists no2 and missing topic' --limit 4")
+    (reader.folder / "publish.py").write_text(reader.with_ports(*blocks(text, "python")))
+    (reader.folder / "export.csv").write_text("station,no2\nyard,2\n")
+    reader.run(f"""python publish.py\nmy-sensor() {{ echo '{{"no2": 1}}'; }}\n{shell}""")
+    assert sorted(one["no2"] for one in parsed(subscriber.output())) == [1, 2, 45, 45]
+
+
+def secure(reader, text):
+    up, add_users, permissions, log_in, download = blocks(text, "sh")
+    if not (reader.folder / "boss.secret").exists():
+        reader.stop_broker()
+        reader.start_broker(up)
+    reader.run(add_users)
+    export, boss, office, publish = permissions.split("\n", 3)
+    reader.run(export)
+    boss, office = reader.subscribe(boss), reader.subscribe(office)
+    publisher = reader.start(publish)
+    publisher.output(status=1)
+    assert "permission" in publisher.messages()
+    assert [(one["station"], one["district"]) for one in parsed(first_lines(boss, 2))] == [("roof", 3), ("roof", 4)]
+    assert [one["district"] for one in parsed(first_lines(office, 1))] == [3]
+    reader.run(log_in)
+
+    assert "needs a login" in json.loads(*reader.run(tutorial_block("history.csv")))["error"]
+    assert reader.run(download)[0].startswith('"station","quantity"')
+    reader.add_settings(blocks(text, "yaml")[0])
+
+
+def write_alarms(reader, text):
+    _install, up, log_in, define, publish, _rules, watch = blocks(text, "sh")
+    if not reader.broker:
+        reader.start_broker(up)
+    reader.run(log_in + define)
+    chat = reader.start(tutorial_block("HTTPServer"))
+    reader.run("echo http://127.0.0.1:8099/ > slack.url")
+    reader.add_settings(*blocks(text, "yaml"))
+    reader.run(publish)
+    assert f"The chat shows `{json.loads(*chat.output())['text']}`" in text
+    assert [(one["what"], one["per"]) for one in parsed(first_lines(reader.start(watch), 1))] == [("entered", "T1")]
+
+
+def store_and_chart(reader, text):
+    up, publish, create, _grafana, _pipeline = blocks(text, "sh")
+    if not reader.broker:
+        reader.start_broker(up)
+    reader.run(publish)
+    wait_for_console(reader, "devices", '"roof"')
+
+    # The tests share a database server, so the user and the database get a name of their own.
+    server, database = reader.postgres_url.partition("@")[2].split("/")
+    create = re.sub("kittiwake|sensors", f"{database}_guide", create).replace("127.0.0.1", server)
+    reader.run(create.replace("sudo -u postgres psql", f"psql {reader.postgres_url}"))
+    sink, _lake, aggregates = blocks(text, "yaml")
+    reader.add_settings(sink)
+    reader.run(f"kittiwake reload\n{publish}")
+
+    with psycopg.connect((reader.folder / "db.url").read_text().strip(), autocommit=True) as connection:
+
+        def rows():
+            with contextlib.suppress(psycopg.errors.UndefinedTable):
+                return connection.execute("SELECT station, no2 FROM readings ORDER BY time").fetchall()
+
+        wait_for(lambda: rows() == [("roof", 40), ("roof", 55), ("roof", 48)], rows)
+    reader.add_settings(aggregates)
+
+
+def gateway(reader, text):
+    up, add_user, _install, check, start, subscribe, publish, _service = blocks(text, "sh")
+    if not reader.broker:
+        reader.start_broker(up)
+    reader.run(add_user)
+    house = reader.folder / "house"
+    house.mkdir()
+    for name in ("upstream.secret", "ca.pem"):
+        shutil.copy(reader.folder / name, house)
+    (settings,) = blocks(text, "yaml")
+    (house / "edge.yaml").write_text(reader.with_ports(settings + "client_port: {port: 7500}\nmetrics: {port: 0}\n"))
+
+    air, door = (json.loads("".join(reader.run(line, house))) for line in check.splitlines())
+    assert (air["attributes"]["topic"], air["removed"], door["rule"]) == ("house-7/kitchen/air", ["name"], "never")
+
+    # The page starts the gateway first, but the test could then publish before the gateway knows the subscription.
+    subscriber = reader.subscribe(subscribe)
+    reader.start(start, house).wait_until_it_prints("Ctrl-C")
+    reader.run(publish, house)
+    (reading,) = parsed(first_lines(subscriber, 1))
+    assert (reading["t"], "name" in reading, "edge.time" in reading) == (21.5, False, True)
+
+
+STEPS = {
+    TUTORIAL: tutorial,
+    "how-to/connect-devices.md": connect_devices,
+    "how-to/secure.md": secure,
+    "how-to/write-alarms.md": write_alarms,
+    "how-to/store-and-chart.md": store_and_chart,
+    "how-to/raspberry-pi-gateway.md": gateway,
+}
+
+
+@pytest.fixture
+def reader(tmp_path, store_url):
+    needs_programs("mosquitto_pub", "curl", "psql")
+    with contextlib.closing(Reader(tmp_path, store_url)) as reader:
+        yield reader
+        reader.stop_broker()
+
+
+def follow(reader, *names):
+    for name in names:
+        STEPS[name](reader, reader.read(name))
+    reader.run("kittiwake config check broker.yaml")
+
+
+def test_the_tutorial_and_the_first_five_guides_work_in_the_order_of_the_index(reader):
+    assert len(GUIDES) == 5
+    follow(reader, TUTORIAL, *GUIDES)
+
+    config = load_config(reader.folder / "broker.yaml")
+    assert config.sinks.keys() == {"pager", "chat", "archive"}
+    assert (config.mqtt.payloads[0].preset, config.mqtt.listeners[0].name) == ("zigbee2mqtt", "lan")
+    assert {"smog", "warm"} <= set(" ".join(reader.run("kittiwake condition list")).split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", GUIDES)
+def test_each_guide_works_in_an_empty_folder_and_can_be_secured_afterwards(reader, name):
+    follow(reader, *dict.fromkeys([name, "how-to/secure.md"]))
