@@ -76,8 +76,8 @@ def test_the_whole_lifecycle_of_a_client() -> None:
 
 def test_errors_arrive_in_the_calling_thread() -> None:
     with serving(Behaviour(rejects={2: "two"}, refuses={"bad"})) as server, connect_sync(server.url) as client:
-        with pytest.raises(RejectedError, match="'a' is a set"):
-            client.publish({"a": {1}})
+        with pytest.raises(RejectedError, match="'a' is a list; connect with flatten_lists=True"):
+            client.publish({"a": []})
         client.publish({})
         with pytest.raises(RejectedError, match="two"):
             client.publish({})
