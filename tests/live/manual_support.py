@@ -43,6 +43,8 @@ class Reader:
         """Start commands in a new terminal. The folder `elsewhere` stands for another machine."""
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = os.environ | {"PATH": path, "no_proxy": "127.0.0.1"}
+        if elsewhere:  # commands find the brokers of their machine through this folder
+            environment["XDG_STATE_HOME"] = str(elsewhere / "state")
         script = self.with_ports(commands if elsewhere else self._exports + commands)
         self._terminals.append(Terminal(script, elsewhere or self.folder, environment, len(self._terminals)))
         return self._terminals[-1]
