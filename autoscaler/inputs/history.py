@@ -182,7 +182,7 @@ class History:
             for slot, one in interval.slices.get(layer, {}).items():
                 found = value(one)
                 if found is not None and slot in slots:
-                    newest[slot] = found
+                    newest.setdefault(slot, found)
         if not newest:
             return Seen(None, False)
         groups = [[one.slot for one in copies] for copies in self.last.partitions] if layer == MATCHER else None

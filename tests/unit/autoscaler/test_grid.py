@@ -150,6 +150,14 @@ def test_copies_share_the_publications_and_repeat_the_subscriptions() -> None:
     assert history.processed("matcher") == 210
 
 
+def test_a_sum_uses_the_latest_known_value() -> None:
+    row, history = signals(Grid(1, 1)), History(60, 60)
+    for at_s, count in enumerate((10, 20, None)):
+        matcher = msgspec.structs.replace(row.of("matcher")[0], subscriptions=count)
+        history.add(at_s, msgspec.structs.replace(row, slices=(matcher,)))
+    assert history.sum_of("matcher", lambda one: one.subscriptions).value == 20
+
+
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_is_asked_for_keeps_every_limit_on_processes(seed: int) -> None:
