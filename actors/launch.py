@@ -1,7 +1,7 @@
 """Starts and stops a cluster on Ray.
 
 The launcher runs no part of the cluster itself. It creates the coordinator's actor, which creates the others, all
-detached and in the namespace `kittiwake-NAME`. On shutdown, the connection points send Bye, every role closes its
+detached and in the namespace `kittiwake-NAME`. On shutdown, the connection points send Bye, every slice closes its
 ports, and the processes exit. The launcher then seals any matched output that the exit points left unsealed.
 
 `detached.py` starts a cluster that outlives its launcher.
@@ -179,23 +179,23 @@ async def _launched(
 ) -> AsyncIterator[Broker]:
     await init_ray(ray, config)
     actors: list[Any] = []
-    up = False
+    has_started = False
     run: RunFile | None = None
-    keeping: asyncio.Task[None] | None = None
+    following_users: asyncio.Task[None] | None = None
     joining = asyncio.create_task(asyncio.to_thread(join_output, config))
     try:
         broker, run = await start_cluster(ray, config, actors, fresh, policy, users, progress, awaited)
         write_run_file(config, run)
         await joining
-        up = True
-        keeping = None if users is None else asyncio.create_task(users.keep(broker.admin))
+        has_started = True
+        following_users = None if users is None else asyncio.create_task(users.keep(broker.admin))
         yield broker
     finally:
-        if keeping is not None:
-            keeping.cancel()
+        if following_users is not None:
+            following_users.cancel()
         mark_ending(config)
         progress.step("ending the cluster's processes")
-        await _stop(ray, actors, patient=up)
+        await _stop(ray, actors, patient=has_started)
         remove_run_file(config)
         if run is not None and config.is_detached:
             with contextlib.suppress(KittiwakeError), open_store(config) as store:
@@ -204,7 +204,7 @@ async def _launched(
         await asyncio.to_thread(ray.shutdown)
         with contextlib.suppress(KittiwakeError):
             (await joining).close()
-        if up:
+        if has_started:
             progress.step("sealing the matched output")
             await asyncio.to_thread(_seal_output, config)
 
@@ -241,10 +241,11 @@ def follow(config: Config, policy: ScalingPolicy) -> Config:
 
     initial = {}
     for layer in LAYERS:
-        one = policy.layers.of(layer)
-        if one is not None:
-            own = getattr(config.layers, f"{layer}s") if one.initial_replicas is None else one.initial_replicas
-            initial[f"{layer}s"] = min(max(own, one.min_replicas), one.max_replicas)
+        layer_policy = policy.layers.of(layer)
+        if layer_policy is not None:
+            configured = getattr(config.layers, f"{layer}s")
+            size = configured if layer_policy.initial_replicas is None else layer_policy.initial_replicas
+            initial[f"{layer}s"] = min(max(size, layer_policy.min_replicas), layer_policy.max_replicas)
     if policy.layers.matcher is not None:
         grid = initial_grid(policy.layers.matcher, Grid(config.layers.matchers, config.layers.matcher_copies))
         initial |= {"matchers": grid.partitions, "matcher_copies": grid.copies}
@@ -333,11 +334,12 @@ async def start_cluster(
     from actors.supervision.processes import actor_options, list_nodes
     from actors.supervision.roles import RoleActor
 
-    own = config.ray.address is None
+    is_local_ray = config.ray.address is None
     secret = secrets.token_bytes(32)
-    host = config.ray.lane_host or (LOOPBACK if own else None)
-    first = []
-    subject, predecessor = "the coordinator" if replacement is None else "the new cluster", ""
+    host = config.ray.lane_host or (LOOPBACK if is_local_ray else None)
+    processes = []  # the names and actors of the processes that are started in advance, for the first slices
+    subject = "the coordinator" if replacement is None else "the new cluster"
+    predecessor = ""  # the run id of the cluster that is replaced, if any
     try:
         if replacement is None:
             progress.step("starting the coordinator")
@@ -346,41 +348,42 @@ async def start_cluster(
         else:
             progress.step("waiting until the new Ray has CPUs for all processes")
             near, *planned = await replacement.plan()
-        options = actor_options(COORDINATOR, config, own, max_restarts=-1, near=near)
+        options = actor_options(COORDINATOR, config, is_local_ray, max_restarts=-1, near=near)
         encoded = None if policy is None else msgspec.json.encode(policy)
-        arguments = (msgspec.json.encode(config), secret, host, own, encoded, RELEASE)
+        arguments = (msgspec.json.encode(config), secret, host, is_local_ray, encoded, RELEASE)
         coordinator = ray.remote(CoordinatorActor).options(**options).remote(*arguments)
         actors.append(coordinator)
-        if own:
+        if is_local_ray:
             # Start the slice processes now, so that they load in parallel with the coordinator. On an external Ray
             # cluster they would reserve cores too early.
             tag = secrets.token_hex(4)  # avoids the actor names that an earlier run recorded on disk
             for number in range(1 if config.starts_shared else config.layers.slices):
                 name = f"{PREFIX}{tag}-{number}"
-                options = actor_options(name, config, own)
-                first.append((name, ray.remote(RoleActor).options(**options).remote(config.output.path is not None)))
-                (first[-1][1].warm if config.starts_shared else first[-1][1].begin).remote()
+                options = actor_options(name, config, is_local_ray)
+                actor = ray.remote(RoleActor).options(**options).remote(config.output.path is not None)
+                processes.append((name, actor))
+                (actor.warm if config.starts_shared else actor.begin).remote()
         if replacement is not None:
             progress.step("loading the new processes")
-            first = await replacement.warm_up(coordinator, planned)
+            processes = await replacement.warm_up(coordinator, planned)
             progress.step("waiting for the old cluster to stop")
             predecessor, replacement.is_switching = replacement.predecessor, True
         timeout_s = config.ray.start_timeout_s
         async with asyncio.timeout(timeout_s):
-            address = await coordinator.start.remote(fresh, first, awaited, predecessor)
+            address = await coordinator.start.remote(fresh, processes, awaited, predecessor)
         run = RunFile(
             config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
         )
         admin = admin_of(run, config=config)
         if users is not None:
             await users.begin(admin, timeout_s)  # over a lane, because data sent through Ray is more exposed
-        seen: object = None
+        last_progress: object = None
         async with asyncio.timeout(timeout_s) as limit:
             while (status := await coordinator.status.remote())["state"] != "serving" or _awaits_users(status):
                 if failures := await coordinator.failures.remote():
                     raise KittiwakeError(f"a role did not start: {failures[0]}")
                 progress.step(_pending_step(status))
-                if seen != (seen := (status["loaded"], progress.what)):
+                if last_progress != (last_progress := (status["loaded"], progress.what)):  # progress renews the timeout
                     limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
                 await asyncio.sleep(POLL_S)
     except TimeoutError as error:
@@ -450,10 +453,7 @@ def _coordinators(actors: list[Any]) -> list[Any]:
 
 
 def _ended(ending: asyncio.Future[Any]) -> bool:
-    """Return whether a coordinator's `end` call has finished and has stopped the cluster.
-
-    Only the active coordinator stops the cluster; the call returns False on a standby.
-    """
+    """Return whether a coordinator's `end` call has stopped the cluster. On a standby, the call returns False."""
     return ending.done() and not ending.cancelled() and ending.exception() is None and ending.result() is True
 
 

@@ -30,6 +30,8 @@ PATTERNS: Final = ("coordinator.db", "sessions-*.db", "outbox.db", "inbox.db")
 ATTEMPTS: Final = 20
 PASSES: Final = 10_000
 _HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
+_PAGE_SIZE, _SALT = slice(8, 12), slice(16, 24)  # fields of the WAL's header
+_FRAME_SALT_OFFSET = 8  # a frame with another salt than the header's is left over from before a restart
 
 
 class _Source:
@@ -39,7 +41,8 @@ class _Source:
         self.path = path
         self._wal_path = Path(f"{path}-wal")
         self._state = self._present_state()
-        self._header, self._wal, self.end = b"", -1, _HEADER_BYTES
+        self._header, self._wal = b"", -1  # the WAL's header and file descriptor; these values mean "no WAL"
+        self.end = _HEADER_BYTES  # the offset after the last frame that `advance` has found
         if isinstance(self._state, bytes):
             self._header = self._state
             self._wal = stack.enter_context(self._wal_path.open("rb")).fileno()
@@ -54,9 +57,9 @@ class _Source:
 
     def advance(self) -> bool:
         """Move `end` past the WAL's new frames, and return whether there were any."""
-        before, salt = self.end, self._header[16:24]
-        while self._header and os.pread(self._wal, len(salt), self.end + 8) == salt:
-            self.end += _FRAME_HEADER_BYTES + int.from_bytes(self._header[8:12], "big")
+        before, salt = self.end, self._header[_SALT]
+        while self._header and os.pread(self._wal, len(salt), self.end + _FRAME_SALT_OFFSET) == salt:
+            self.end += _FRAME_HEADER_BYTES + int.from_bytes(self._header[_PAGE_SIZE], "big")
         return self.end != before
 
     def copy_database(self, folder: Path, keep_alive: Callable[[], None]) -> None:
@@ -113,7 +116,7 @@ def _attempt(directory: Path, folder: Path, keep_alive: Callable[[], None]) -> l
         for source in sources:
             source.copy_database(folder, keep_alive)
         if all(sum(source.advance() for source in sources) for _ in range(PASSES)):
-            return None
+            return None  # step 3 has failed: some WAL grew in every pass
         if databases_in(directory) != paths:
             return None
         for source in sources:

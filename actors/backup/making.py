@@ -114,9 +114,8 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
             output.use_export(folder)
     if output is not None:
         output.finish()
-    letters = sorted(
-        one for one in plain_files(directory) if ".jsonl" in one.name
-    )  # each before its rotated predecessor
+    # Sorting puts each file of dead letters before its rotated predecessor. An unfinished last line is cut off.
+    letters = sorted(path for path in plain_files(directory) if ".jsonl" in path.name)
     for path in (*letters, *(directory / name for name in SMALL_FILES)):
         if (content := read_checked(path, is_owner=False)) is not None:
             archive.add(path.name, [content[: content.rfind(b"\n") + 1] if path in letters else content])

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
 from pathlib import Path
 from typing import IO, Final
 
@@ -32,10 +31,10 @@ class OutputCopy:
     """Adds a cluster's matched output to an archive, below `folder`. Its methods raise BackupError or OutputError."""
 
     def __init__(self, config: Config, archive: ArchiveWriter, folder: str, notes: list[str]) -> None:
-        self._disk, self._local = output_places(config)
+        self._disk, self._local = output_places(config)  # the places of the segments and of the write-ahead files
         self._archive, self._folder, self._notes = archive, folder, notes
         self._manifests: ReadableDisk = self._disk
-        self._unlisted: set[str] = set()
+        self._unlisted: set[str] = set()  # segments in the archive that no copied manifest lists
         if config.store.url is None:  # the copy would silently lack the segments that no manifest lists
             check_manifests(self._disk, self._local)
 
@@ -103,14 +102,11 @@ class OutputCopy:
             manifest, _ = read_manifest(text, path)
             for segment in manifest.segments.values():
                 self._add_segment(segment)
-            self._keep(manifest.segments)
+            self._unlisted.difference_update(f"{self._folder}/{listed}" for listed in manifest.segments)
             self._archive.add(f"{self._folder}/{path}", [text[: manifest.end]])
             for name, source, size in opened:
                 self._archive.add(f"{self._folder}/{folder}/{name}", chunks_of(source, size))
         return True
-
-    def _keep(self, paths: Iterable[str]) -> None:
-        self._unlisted.difference_update(f"{self._folder}/{path}" for path in paths)
 
     def _growing(self, folder: str) -> list[str]:
         """Return the write-ahead files, newest first, and then the files of client ids and of watermarks."""

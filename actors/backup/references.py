@@ -40,7 +40,7 @@ _CONFIG_PATHS: Final = re.compile(
 """Matches the keys of a configuration, joined by slashes, whose value is a file. The users are added apart."""
 _USERS_PATHS: Final = re.compile(r"tokens/keys|hook/ca")
 _POLICY_PATHS: Final = re.compile(r"(\w+/)*interest")
-_ANCHOR: Final = re.compile(r"(&\S+\s+)?")
+_ANCHOR: Final = re.compile(r"(&\S+\s+)?")  # a value's YAML anchor, which an edit keeps for its aliases
 
 
 class ReferencedFiles:
@@ -48,7 +48,7 @@ class ReferencedFiles:
 
     def __init__(self, archive: ArchiveWriter, notes: list[str]) -> None:
         self._archive, self._notes = archive, notes
-        self._names: dict[Path, str] = {}
+        self._names: dict[Path, str] = {}  # each added file's name below `files/`
 
     def config_text(self, text: bytes, source: Path) -> bytes:
         """Add the files that a configuration names, except its users, and return the rewritten configuration."""
@@ -105,7 +105,7 @@ def with_data_directory(text: bytes, directory: Path) -> bytes:
     entry = f"data_directory: {_quoted(str(directory))}"
     if not isinstance(root, yaml.MappingNode) or not root.value:
         return f"{entry}\n".encode()
-    first = root.value[0][0].start_mark
+    first = root.value[0][0].start_mark  # the position of the first key
     separator = ", " if root.flow_style else "\n" + " " * first.column
     return f"{decoded[: first.index]}{entry}{separator}{decoded[first.index :]}".encode()
 
@@ -125,7 +125,7 @@ def rewritten(text: bytes, source: Path, new_value: Callable[[str, str], object]
     for keys, node in _scalars(root, ""):
         if node.value and not node.tag.endswith(":null") and (value := new_value(keys, node.value)) != node.value:
             edits[node.start_mark.index, node.end_mark.index] = value
-    for (begin, end), value in sorted(edits.items(), reverse=True):
+    for (begin, end), value in sorted(edits.items(), reverse=True):  # backwards, so that positions stay valid
         anchor, old = _ANCHOR.match(decoded, begin), decoded[begin:end]
         assert anchor is not None, "the pattern matches an empty text"
         decoded = decoded[: anchor.end()] + _quoted(value) + old[len(old.rstrip()) :] + decoded[end:]

@@ -29,12 +29,12 @@ from cluster.coordinator.stored_state import StoredState
 from cluster.helpers.files import sync_folder
 from cluster.rules.records import HEAD
 
-_LINEAGE = StoredState.__struct_fields__.index("lineage")
+_LINEAGE = StoredState.__struct_fields__.index("lineage")  # a position in the coordinator's encoded state
 
 
 def roll_back_directory(directory: Path, confirm: Callable[[CopyRecord], None]) -> CopyRecord:
     """Move the copy's files into place, or complete an interrupted attempt. Raises StoreError."""
-    copy, returning = directory / COPY, directory / RETURNING
+    copy, returning = directory / COPY, directory / RETURNING  # the copy's folder before and during a rollback
     with while_stopped(directory), store_errors(directory):
         file = (returning if returning.exists() else copy) / RECORD
         record = _decoded(file.read_bytes() if file.exists() else None, directory)
@@ -102,6 +102,7 @@ async def roll_back_store(store: SharedStore, confirm: Callable[[CopyRecord], No
             renamed = {(slot, session): one for slot, session, state in sessions if (one := renamer.renamed(state))}
             update = "UPDATE sessions SET state = %s WHERE slot = %s AND session = %s"
             steps += [(update, (state, *key)) for key, (_, state) in renamed.items()]
+            # Advance the conditions' result numbers, which are in each rule's head record (see sessions.py).
             heads = f"SELECT slot, session, number, record FROM {PREFIX}fold_records WHERE key = %s"
             update = "UPDATE fold_records SET record = %s WHERE (slot, session, number, key) = (%s, %s, %s, %s)"
             for slot, session, number, head in postgres.run((heads, (HEAD,))):

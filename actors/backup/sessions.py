@@ -29,7 +29,7 @@ from cluster.connection_point.durable.state import SavedState
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.names import INTERNAL_USER
 
-_NAME: Final = SavedState.__struct_fields__.index("name")
+_NAME: Final = SavedState.__struct_fields__.index("name")  # the position of the identity in an encoded state
 _CONTEXT: Final = SavedState.__struct_fields__.index("context")
 _encode = msgspec.msgpack.encode
 _UPLINK: Final = f"{INTERNAL_USER}/{HOME_IDS[0]}"
@@ -47,7 +47,7 @@ class SessionRenamer:
         if not (fields := fields_of(state)) or fields[0] == _UPLINK:
             return None
         client_id = str(fields[0])
-        fields += [[]] * (_NAME + 1 - len(fields))
+        fields += [[]] * (_NAME + 1 - len(fields))  # an earlier release's state may have fewer fields
         fields[_NAME] = self._names[client_id]
         if len(fields) > _CONTEXT:
             fields[_CONTEXT].pop(OUTPUT_VARIABLE, None)

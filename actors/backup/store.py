@@ -40,17 +40,17 @@ def export_store(config: Config, folder: Path, documents: Sequence[str], output_
     """
     with contextlib.closing(Postgres(config)) as postgres, postgres.snapshot() as connection:
         snapshot = _Snapshot(connection)
-        found = dict(snapshot.rows("documents", "name, content"))
-        if STATE_DOCUMENT not in found and USERS not in found:
+        contents = dict(snapshot.rows("documents", "name, content"))
+        if STATE_DOCUMENT not in contents and USERS not in contents:
             raise BackupError(f"{postgres.name} holds no data of the cluster {config.name!r}")
-        for name in found.keys() & documents:
-            (folder / name).write_bytes(found[name])
-        if STATE_DOCUMENT in found:
+        for name in contents.keys() & documents:
+            (folder / name).write_bytes(contents[name])
+        if STATE_DOCUMENT in contents:
             with contextlib.closing(CoordinatorStore(store_path(folder))) as coordinator:
-                coordinator.write(found[STATE_DOCUMENT], None)
+                coordinator.write(contents[STATE_DOCUMENT], None)
                 for entry in snapshot.rows("coordinator_history", "number, document", "ORDER BY number"):
-                    coordinator.write(found[STATE_DOCUMENT], entry)
-        _export_users(found.get(USERS), folder)
+                    coordinator.write(contents[STATE_DOCUMENT], entry)
+        _export_users(contents.get(USERS), folder)
         _export_sessions(snapshot, folder)
         for slot, rows in groupby(snapshot.rows("dead_letters", "slot, line", "ORDER BY slot, upto"), itemgetter(0)):
             with dead_letters_path(folder, slot).open("wb") as file:
@@ -97,7 +97,7 @@ def _export_users(content: bytes | None, folder: Path) -> None:
     if not stored.revision:
         return
     document, _ = stored.parse()
-    named = {
+    named = {  # for each key of the users file: the new file's name, and its content
         "tokens/keys": ("token-keys", document.tokens.keys if document.tokens else None),
         "hook/ca": ("hook-ca.pem", document.hook.ca if document.hook else None),
     }

@@ -3,6 +3,7 @@
 The cluster's run file holds the coordinator's last known address. On an external Ray cluster the coordinator can move
 to another machine, so the address is looked up again when the coordinator does not accept a connection there. Each
 request opens its own connection, with TLS if `lanes.tls` is set and the coordinator is on another machine.
+A run file whose `pid` is 0 describes a detached cluster, which no local process owns.
 """
 
 from __future__ import annotations
@@ -151,12 +152,12 @@ async def _ask(run: RunFile, request: Question, reach_s: float | None = None) ->
         if not answer.done():
             answer.set_exception(ConnectionError(reason))
 
-    own = Identity(OPERATOR, secrets.randbelow(1 << 31), 1)
+    identity = Identity(OPERATOR, secrets.randbelow(1 << 31), 1)
     settings = msgspec.convert((run.settings or {}).get("lanes", {}), LaneSettings)
 
     def make_protocol() -> LaneProtocol:
         secret, target = bytes.fromhex(run.secret), Identity(*COORDINATOR_PEER, 0)
-        return LaneProtocol(own, secret, target=target, received=lambda _: 0, up=up, frames=frames, down=down)
+        return LaneProtocol(identity, secret, target=target, received=lambda _: 0, up=up, frames=frames, down=down)
 
     with contextlib.ExitStack() as cleanup:
         try:

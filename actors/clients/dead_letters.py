@@ -60,5 +60,5 @@ async def resend_letters(admin: Admin, lines: list[bytes]) -> Counter[str]:
             if outcomes["queue_full"]:  # stop, so that later letters do not overtake these
                 outcomes["queue_full"] += len(lines) - end
                 break
-    outcomes["no_session"] = len(lines) - outcomes.total()
+    outcomes["no_session"] = len(lines) - outcomes.total()  # no connection point has answered for the rest
     return outcomes

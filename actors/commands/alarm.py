@@ -27,7 +27,7 @@ note_option = click.option("--note", default="", metavar="TEXT", help="A note fo
 def _end(text: str) -> datetime:
     """Parse a date and time, or a time of day, which means its next occurrence."""
     try:
-        if text[2:3] != ":":
+        if text[2:3] != ":":  # not HH:MM
             return datetime.fromisoformat(text)
         today = datetime.fromisoformat(f"{date.today()}T{text}")
     except ValueError:
@@ -89,8 +89,8 @@ def acknowledge(condition: str, keys: tuple[str, ...], note: str, config_path: s
     \b
     kittiwake alarm acknowledge warm T7 T9 --note 'the drivers know'
     """
-    found = _request(config_path, "alarms", search=condition)["alarms"]
-    chosen = [one for one in found if one["condition"] == condition and (not keys or one["key"] in keys)]
+    active = _request(config_path, "alarms", search=condition)["alarms"]
+    chosen = [one for one in active if one["condition"] == condition and (not keys or one["key"] in keys)]
     if (missing := set(keys) - {one["key"] for one in chosen}) or not chosen:
         raise KittiwakeError(f"{condition} has no active alarm{f' for {min(missing)!r}' if missing else ''}")
     done = _request(config_path, "alarm-acknowledge", activations=[one["activation"] for one in chosen], note=note)
@@ -126,12 +126,16 @@ def mute(
     if (for_s is None) == (until is None) or not (device or condition):
         raise click.UsageError("give a device or --condition, and either --for or --until")
     values, until_s = dict(map(_attribute, device)), until.timestamp() if until else time.time() + (for_s or 0)
-    made = _ask(config_path, lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note))
-    click.echo(f"muted until {_text('until_s', made.until_s)}; to end it earlier: kittiwake alarm unmute {made.id}")
+    new_mute = _ask(
+        config_path, lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note)
+    )
+    click.echo(
+        f"muted until {_text('until_s', new_mute.until_s)}; to end it earlier: kittiwake alarm unmute {new_mute.id}"
+    )
     as_text = {name: str(value) for name, value in values.items()}
     if values and not any(is_listed(chosen_config(config_path), one) for one in (values, as_text)):
         with contextlib.suppress(KittiwakeError):  # the mute is in force, so the command must not fail any more
-            if all(one["muted_until_s"] != made.until_s for one in _request(config_path, "alarms")["alarms"]):
+            if all(one["muted_until_s"] != new_mute.until_s for one in _request(config_path, "alarms")["alarms"]):
                 click.echo("warning: no listed device has these values, and no alarm is newly muted", err=True)
 
 

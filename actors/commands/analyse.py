@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from cluster.spark.jobs.options import JobOptions
     from cluster.spark.jobs.running import Input, Progress
 
+_CLEAR_LINE = "\r\x1b[K"
 TERMINAL_S, LOG_S = 0.5, 10.0
 """Seconds between progress updates on a terminal, and in a log."""
 
@@ -233,7 +234,7 @@ def make_report(source: Input, folder: Path, options: JobOptions, title: str | N
     from cluster.spark.jobs import report as job
     from cluster.spark.jobs import running
 
-    show = _Line("report")
+    show = _ProgressLine("report")
     rows = seal_input(source)
     with _analytics(), _signals() as stopped, spark_session("kittiwake analyse report", memory, rows) as spark, show:
         stopped.cancels(spark)
@@ -242,21 +243,22 @@ def make_report(source: Input, folder: Path, options: JobOptions, title: str | N
             return source.replanning(lambda: job.write_report(read, options, folder, title, show.say_first))
 
 
-def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
+def _run(name: str, given: dict[str, Any], **job_settings: Any) -> None:
+    """Run a job. Each step removes the command-line options that it uses from `given`, so that none is overlooked."""
     with _analytics():
         from cluster.spark.jobs import running
         from cluster.spark.jobs.options import JobOptions, folder_of
 
-        endless, once, trigger = (given.pop(key) for key in ("follow", "until_caught_up", "trigger"))
-        if endless and once:
+        endless, until_caught_up, trigger = (given.pop(key) for key in ("follow", "until_caught_up", "trigger"))
+        if endless and until_caught_up:
             raise click.UsageError("--follow and --until-caught-up exclude each other")
-        streaming = endless or once
-        rows, watermark = given.pop("batch_rows"), given.pop("watermark")
-        options = JobOptions(columns=columns_of(given), watermark_s=watermark, **chosen).check()
+        streaming = endless or until_caught_up
+        batch_rows, watermark = given.pop("batch_rows"), given.pop("watermark")
+        options = JobOptions(columns=columns_of(given), watermark_s=watermark, **job_settings).check()
         folder, memory = folder_of(given.pop("folder")), given.pop("memory")
-        source = input_of(given, rows if streaming else None)
+        source = input_of(given, batch_rows if streaming else None)
         # Open the input before Spark's slow start, so that a missing or damaged log is reported at once.
-        there = seal_input(source)
+        input_rows = seal_input(source)
         assert not given, f"unused options: {sorted(given)}"
         if streaming and "failOnDataLoss" in source.options and (missed := running.overtaken(source, name, folder)):
             click.echo(f"{name}: skipping {plural(missed, 'row')} that retention has deleted", err=True)
@@ -265,7 +267,7 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
         if streaming:
             _run_stream(name, source, options, folder, memory, trigger_s=float(trigger) if endless else None)
         else:
-            _run_batch(name, source, options, folder, memory, rows=there)
+            _run_batch(name, source, options, folder, memory, rows=input_rows)
 
 
 def _run_stream(
@@ -274,12 +276,12 @@ def _run_stream(
     """Run a job as a stream: every `trigger_s` until a signal arrives or, with None, until it has caught up."""
     from cluster.spark.jobs import running
 
-    show = _Line(name)
+    show = _ProgressLine(name)
     seen: dict[str, Progress] = {}
 
-    def look(all_: dict[str, Progress]) -> None:
-        seen.update(all_)
-        show(_describe(source, all_))
+    def look(progress_by_stream: dict[str, Progress]) -> None:
+        seen.update(progress_by_stream)
+        show(_describe(source, progress_by_stream))
 
     with _signals() as stopped, spark_session(f"kittiwake analyse {name}", memory) as spark, show:
         log = source.follow(spark, running.columns_of(name))
@@ -297,7 +299,7 @@ def _run_batch(name: str, source: Input, options: JobOptions, folder: Path, memo
     """Run a job once over the whole input, and print the paths that it wrote. Few `rows` get cheaper Spark settings."""
     from cluster.spark.jobs import running
 
-    show = _Line(name)
+    show = _ProgressLine(name)
     notes: list[str] = []
     with _signals() as stopped, spark_session(f"kittiwake analyse {name}", memory, rows) as spark, show:
         stopped.cancels(spark)
@@ -332,7 +334,7 @@ def seal_input(source: Input) -> int | None:
     if source.format != "kittiwake":
         return None
     log = open_log(source.path)
-    for slot in log.slots() if "failOnDataLoss" in source.options else ():
+    for slot in log.slots() if "failOnDataLoss" in source.options else ():  # --skip-lost sets this option
         for lost in log.lost(slot):
             click.echo(f"slot {slot}: skipping the damaged offsets {lost.first} to {lost.last}", err=True)
     return sum(one.rows for one in log.segments())
@@ -342,7 +344,7 @@ def _describe(source: Input, streams: dict[str, Progress]) -> str:
     from cluster.spark.jobs.running import behind
 
     slowest = min(streams.values(), key=lambda one: one.rows)
-    if slowest.batch < 0:
+    if slowest.batch < 0:  # no batch has finished yet
         return ""
     waiting = behind(source, slowest)
     parts = [plural(slowest.rows, "row"), f"{slowest.rows_per_second:,.0f} rows/s"]
@@ -357,7 +359,7 @@ def _describe(source: Input, streams: dict[str, Progress]) -> str:
     return ", ".join(parts)
 
 
-class _Line:
+class _ProgressLine:
     """Shows a job's progress: one updating line on a terminal, otherwise a new line at intervals."""
 
     def __init__(self, name: str) -> None:
@@ -371,10 +373,10 @@ class _Line:
         self.last = text or self.last
 
     def say_first(self, page: Path) -> None:
-        start = "\r\x1b[K" if self._terminal else ""
+        start = _CLEAR_LINE if self._terminal else ""
         click.echo(f"{start}{self._name}: the first charts are in {page}", err=True)
 
-    def __enter__(self) -> _Line:
+    def __enter__(self) -> _ProgressLine:
         self._thread = threading.Thread(target=self._show, daemon=True)
         self._thread.start()
         return self
@@ -383,15 +385,15 @@ class _Line:
         self._stopped.set()
         self._thread.join()
         if self._terminal:
-            click.echo("\r\x1b[K", nl=False, err=True)
+            click.echo(_CLEAR_LINE, nl=False, err=True)
 
     def _show(self) -> None:
         while not self._stopped.wait(TERMINAL_S if self._terminal else LOG_S):
             if self.last == self._shown:
                 continue
             self._shown = self.last
-            start, end = ("\r\x1b[K", False) if self._terminal else ("", True)
-            click.echo(f"{start}{self._name}: {self.last}", nl=end, err=True)
+            start = _CLEAR_LINE if self._terminal else ""
+            click.echo(f"{start}{self._name}: {self.last}", nl=not self._terminal, err=True)
 
 
 class _Stopped:
@@ -463,12 +465,7 @@ def _handlers_kept() -> Iterator[None]:
 
 @contextmanager
 def spark_session(app: str, memory: str, rows: int | None = None) -> Iterator[SparkSession]:
-    """Yield a Spark session, and stop it on exit.
-
-    Args:
-        memory: Driver memory, such as `2g`.
-        rows: Row count of the input, if known. Small inputs get cheaper Spark settings.
-    """
+    """Yield a Spark session with this driver memory, such as `2g`. An input of few `rows` gets cheaper settings."""
     from py4j.protocol import Py4JError
 
     from cluster.spark import session

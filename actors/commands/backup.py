@@ -73,9 +73,10 @@ def _cluster(config_path: str | None, directory: Path | None) -> tuple[Config, P
     config = load_config(None) if directory and not is_named else chosen_config(config_path, guarded=False)
     if directory is not None:
         config = replace(config, data_directory=str(directory.expanduser().absolute()))
-    one, path = running_in(config.directory, running()), file_of(config, config_path)
-    if one is not None and not config.is_detached:
-        config = one.config  # the file may have been edited since the start
+    cluster = running_in(config.directory, running())
+    path = file_of(config, config_path)
+    if cluster is not None and not config.is_detached:
+        config = cluster.config  # the file may have been edited since the start
     elif path is None and config.store.url is None:
         click.echo("warning: the backup gets the default configuration; --config FILE names another", err=True)
     return config, None if path is None else Path(path)

@@ -195,11 +195,13 @@ def access_warnings(config: Config) -> list[str]:
     """
     public = {key: port for key, port in config.ports.items() if not is_loopback(port.host)}
     host = next(iter(public.values()), config.client_port).host
-    here = not public
+    is_local_only = not public
     lines = []
     if not users_reader(config).exists:
         everybody = (
-            "all users of this machine" if here else f"everybody who reaches {host.replace('*', 'this machine')}"
+            "all users of this machine"
+            if is_local_only
+            else f"everybody who reaches {host.replace('*', 'this machine')}"
         )
         lines.append(f"open to {everybody}; kittiwake user add closes it")
     else:
@@ -210,7 +212,7 @@ def access_warnings(config: Config) -> list[str]:
         for one in config.mqtt_listeners.values()
         if one.ciphers is not None
     ]
-    if here and in_container():
+    if is_local_only and in_container():
         step = "see kittiwake tls new HOST" if config.client_port.tls is None else "set client_port.host"
         limit = f"{host} is unreachable from outside this container, unless it uses the host's network"
         lines.append(f"{limit}; to open the ports, {step}")
@@ -336,7 +338,7 @@ async def _watch(config: Config, broker: Broker) -> None:
     incidents = Incidents()
     silence_s = SILENCE_S if config.ray.address is None else MOVING_S
     state = "the store" if config.store.url is not None else config.directory
-    heard_s, users_stamp = time.monotonic(), stamp_of(config.users_file)
+    last_answer_s, users_stamp = time.monotonic(), stamp_of(config.users_file)
     pids: list[int] = []
     while True:
         await _pause(pids)
@@ -344,12 +346,12 @@ async def _watch(config: Config, broker: Broker) -> None:
         try:
             status = await broker.status()
             lines, pids = incidents.news(status), _calm_pids(config, status)
-            heard_s = time.monotonic()
+            last_answer_s = time.monotonic()
         except NotRunning:
             raise
         except KittiwakeError as error:
             lines = incidents.once([str(error)])  # Ray restarts the coordinator; data keeps flowing
-            if time.monotonic() - heard_s > silence_s:
+            if time.monotonic() - last_answer_s > silence_s:
                 raise KittiwakeError(
                     f"the coordinator has not answered for {silence_s:g} s: {error}; "
                     f"`kittiwake up` resumes from {state}"
@@ -389,8 +391,8 @@ class Incidents:
 
     def __init__(self) -> None:
         self._reported: set[str] = set()
-        self._recovered = 0
-        self._incarnation: int | None = None
+        self._recovered = 0  # the number of finished recoveries in the previous status
+        self._incarnation: int | None = None  # the coordinator's, in the previous status
         self._resumed: bool | None = None  # whether the cluster resumed an earlier run; None before the first status
 
     def once(self, lines: list[str]) -> list[str]:
@@ -414,7 +416,7 @@ class Incidents:
         incarnation = document.get("coordinator", {}).get("incarnation")
         if self._incarnation not in (None, incarnation):
             lines.append("the coordinator died, and another process has taken over")
-            self._reported.discard(lines[-1])
+            self._reported.discard(lines[-1])  # report every takeover, although the text is the same
         self._incarnation = incarnation
         recovery = document.get("recovery")
         if recovery is not None:
@@ -423,7 +425,7 @@ class Incidents:
         lines = self.once(lines)
         recovered = document.get("recovered", 0)
         if recovered > self._recovered:
-            for one in document["recoveries"][self._recovered - recovered :]:
+            for one in document["recoveries"][self._recovered - recovered :]:  # a negative index: only the new ones
                 took = duration_text(sum(one["phases_ms"].values()) / 1000)
                 # A recovery may start and finish between two polls.
                 lines += self.once([f"lost {name}" for name in one["replaced"]])
@@ -442,6 +444,6 @@ def summarise(document: ClusterStatus) -> str:
         for layer, count in layers.items()
         if count > 1 or layer == MATCHER
     ]
-    valid = sum(row.get("counters", {}).get("valid_publications", 0) for row in document["members"])
-    kept = {"durable session": document.get("durable_sessions", 0), "retained message": valid}
+    retained = sum(row.get("counters", {}).get("valid_publications", 0) for row in document["members"])
+    kept = {"durable session": document.get("durable_sessions", 0), "retained message": retained}
     return ", ".join([*parts, *(plural(count, noun) for noun, count in kept.items() if count)])

@@ -67,7 +67,7 @@ def plan(
     from autoscaler.workers import worker_signals
 
     summary = None if interest is None else load_interest(interest)
-    base = summary.load if summary is not None else None
+    base = summary.load if summary is not None else None  # supplies the values that no option gives
     if rate is None and base is None:
         raise click.UsageError("no load is given; use --interest or --rate")
     load = Load(
@@ -96,6 +96,7 @@ def plan(
 def planned(
     model: CapacityModel, of_workers: CapacityModel, load: Load, policy: ScalingPolicy | None
 ) -> dict[str, Any]:
+    """Return the plan as a JSON document. `model` is fitted to separate slices, and `of_workers` to whole workers."""
     from autoscaler.inputs.signals import LAYERS, WORKER
     from autoscaler.model.capacity import COUNT_MAX
     from autoscaler.policy import Utilization
@@ -103,25 +104,25 @@ def planned(
     from cluster.config.sections import MAX_COPIES
     from cluster.messages import MATCHER
 
-    targets, limits, floors = {}, {}, {}
+    targets, maxima, minima = {}, {}, {}
     for layer in (*LAYERS, WORKER):
         layer_policy = None if policy is None else policy.layers.of(layer)
         triggers = () if layer_policy is None else layer_policy.triggers
         targets[layer] = next((one.target for one in triggers if isinstance(one, Utilization)), TARGET)
-        limits[layer] = COUNT_MAX if layer_policy is None else layer_policy.max_replicas
-        floors[layer] = 1 if layer_policy is None else layer_policy.min_replicas
-    grids = model.grids(_bounds(load, policy), load)
-    needs = model.plan(load, targets, limits, grids)
+        maxima[layer] = COUNT_MAX if layer_policy is None else layer_policy.max_replicas
+        minima[layer] = 1 if layer_policy is None else layer_policy.min_replicas
+    grids = model.grids(_bounds(load, policy), load)  # a grid is a layout of matchers: partitions x copies
+    needs = model.plan(load, targets, maxima, grids)  # a need's count is None if no allowed size suffices
     grid = needs[MATCHER].grid or grids[-1]
-    sizes = {layer: max(needs[layer].count or limits[layer], floors[layer]) for layer in LAYERS} | grid.sizes
+    sizes = {layer: max(needs[layer].count or maxima[layer], minima[layer]) for layer in LAYERS} | grid.sizes
     capacity, weakest = model.whole(sizes, load)
     best = model.best_matchers(sizes, load)
     # A fit to whole workers does not know what more subscriptions cost, and the layers' fits miss what sharing costs.
     # Use whichever predicts the higher utilisation.
     of_workers = max(model, of_workers, key=lambda one: one.worker_utilisation(1, load))
-    limits[WORKER] = min(limits[WORKER], MAX_COPIES)
-    workers = of_workers.worker_need(load, targets[WORKER], floors[WORKER], limits[WORKER])
-    carried = load.publications_per_s / of_workers.worker_utilisation(workers.count or limits[WORKER], load)
+    maxima[WORKER] = min(maxima[WORKER], MAX_COPIES)
+    workers = of_workers.worker_need(load, targets[WORKER], minima[WORKER], maxima[WORKER])
+    workers_capacity = load.publications_per_s / of_workers.worker_utilisation(workers.count or maxima[WORKER], load)
     document: dict[str, Any] = {
         "load": load._asdict(),
         "layers": {
@@ -138,7 +139,7 @@ def planned(
         "weakest": weakest,
         "matchers": {"useful_at_most": best.count, "reason": best.reason, "now": sizes[MATCHER]},
         "matcher_grid": {"partitions": grid.partitions, "copies": grid.copies},
-        "workers": {"count": workers.count, "reason": workers.reason, "capacity_per_s": carried},
+        "workers": {"count": workers.count, "reason": workers.reason, "capacity_per_s": workers_capacity},
     }
     if policy is not None:
         document["cost_per_hour"] = cost_per_hour(policy.cost, sizes)

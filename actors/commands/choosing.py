@@ -50,18 +50,18 @@ def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True
     given = given_config(path)
     if given is not None:
         return named_config(given, guarded=guarded)
-    found = running()
+    clusters = running()
     try:
-        one = choose(found, "--config NAME", _default_directory, _default_address)
+        chosen = choose(clusters, "--config NAME", _default_directory, _default_address)
     except KittiwakeError:
         if surely:
             raise
-        one = None
-    if one is None:
+        chosen = None
+    if chosen is None:
         return load_config(None)
     if surely:
-        _name_others(one, [f"--config {spelling(other, found)}" for other in found if other is not one])
-    return one.config
+        _name_others(chosen, [f"--config {spelling(other, clusters)}" for other in clusters if other is not chosen])
+    return chosen.config
 
 
 def chosen_url() -> str:
@@ -71,16 +71,16 @@ def chosen_url() -> str:
         config = named_config(given)
         if config.is_detached:
             return _detached_url(config)
-        one = running_in(config.directory, running())
-        return configured_url(config) if one is None else _url_of(one)
-    found = running()
-    one = choose(found, "--url URL", _default_address, _default_directory)
-    if one is None:
-        return next((one.url for one in starting()), DEFAULT_URL)
-    _name_others(one, [f"--url {_url_of(other)}" for other in found if other is not one])
-    url = _detached_url(one.config) if one.config.is_detached else _url_of(one)
-    if not _default_address(one):
-        _report(f"cluster {one.run.name!r} at {url}")
+        cluster = running_in(config.directory, running())
+        return configured_url(config) if cluster is None else _url_of(cluster)
+    clusters = running()
+    cluster = choose(clusters, "--url URL", _default_address, _default_directory)
+    if cluster is None:
+        return next((cluster.url for cluster in starting()), DEFAULT_URL)
+    _name_others(cluster, [f"--url {_url_of(other)}" for other in clusters if other is not cluster])
+    url = _detached_url(cluster.config) if cluster.config.is_detached else _url_of(cluster)
+    if not _default_address(cluster):
+        _report(f"cluster {cluster.run.name!r} at {url}")
     return url
 
 
@@ -93,17 +93,17 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
     path = Path(given).expanduser()
     if path.is_file():
         return load_config(path, guarded=guarded)
-    found = running()
+    clusters = running()
     if path.is_dir():
-        there = running_in(path, found)
-        if there is None:
-            raise click.BadParameter(f"{given} is a folder in which no cluster runs{these_run(found)}")
-        return there.config
-    named = [one for one in found if one.run.name == given]
+        cluster = running_in(path, clusters)
+        if cluster is None:
+            raise click.BadParameter(f"{given} is a folder in which no cluster runs{these_run(clusters)}")
+        return cluster.config
+    named = [one for one in clusters if one.run.name == given]
     if len(named) > 1:
         raise KittiwakeError(f"several clusters are called {given!r}{these_run(named)}")
     if not named and not path.exists():
-        raise ConfigError(f"{given}: there is no such file, and no cluster of this name runs{these_run(found)}")
+        raise ConfigError(f"{given}: there is no such file, and no cluster of this name runs{these_run(clusters)}")
     return named[0].config if named else load_config(given)
 
 

@@ -70,18 +70,18 @@ def define(
     kittiwake condition define centre 'district == 1 then show mean(no2) as no2 within 30m every 15m'
     kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
     """
-    found = _ask(
+    defined = _ask(
         config_path,
         lambda admin: admin.define(name, filter, of=sources, replace=replace, severity=severity, place=place),
     )
-    if "warning" in found:
-        click.echo(f"warning: {found['warning']}", err=True)
+    if "warning" in defined:
+        click.echo(f"warning: {defined['warning']}", err=True)
     known = None
     with contextlib.suppress(KittiwakeError):  # the condition is defined, so the command must not fail any more
         known = [one["name"] for one in _ask(config_path, lambda admin: admin.conditions())]
     for hint in subscription_hints(filter, known):
         click.echo(f"warning: {hint}", err=True)
-    click.echo(f"{name} runs at connection point {found['connection_point']}")
+    click.echo(f"{name} runs at connection point {defined['connection_point']}")
     click.echo(f"its results: kittiwake sub \"condition == '{name}'\"")
 
 
@@ -94,15 +94,15 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
     \b
     kittiwake condition list
     """
-    found = _ask(config_path, lambda admin: admin.conditions())
+    conditions = _ask(config_path, lambda admin: admin.conditions())
     if as_json:
-        click.echo(json.dumps(found, indent=2))
+        click.echo(json.dumps(conditions, indent=2))
         return
     rows: list[tuple[str, ...]] = [("NAME", "STATE", "KIND", "USER", "OF", "RUNS ON", "FILTER AND RULE")]
     columns = "name", "state", "kind", "user", "of", "runs_on", "text"
-    rows += [tuple(_cell((one | {"runs_on": _runs_on(one)})[key]) for key in columns) for one in found]
-    click.echo(table(rows) if found else "no condition is defined")
-    for one in found:
+    rows += [tuple(_cell((one | {"runs_on": _runs_on(one)})[key]) for key in columns) for one in conditions]
+    click.echo(table(rows) if conditions else "no condition is defined")
+    for one in conditions:
         if one.get("skipped"):
             click.echo(
                 f"warning: {one['name']} has skipped {one['skipped']:,} of its readings: {one['skipped_reason']}",
@@ -123,11 +123,11 @@ def show(name: str, config_path: str | None, as_json: bool) -> None:
     known = {one["name"]: one for one in _ask(config_path, lambda admin: admin.conditions())}
     if name not in known:
         raise KittiwakeError(f"there is no condition {name!r}")
-    found = known[name] | {"taken_by": [other for other, one in known.items() if name in one["of"]]}
-    spread = [f"{one['share']:.0%} at connection point {one['connection_point']}" for one in found.get("spread", ())]
-    shown = found | {"spread": spread}
+    details = known[name] | {"taken_by": [other for other, one in known.items() if name in one["of"]]}
+    spread = [f"{one['share']:.0%} at connection point {one['connection_point']}" for one in details.get("spread", ())]
+    shown = details | {"spread": spread}
     rows: list[tuple[str, ...]] = [(key.replace("_", " "), _cell(value)) for key, value in shown.items()]
-    click.echo(json.dumps(found, indent=2) if as_json else table(rows))
+    click.echo(json.dumps(details, indent=2) if as_json else table(rows))
 
 
 @condition.command(short_help="Remove a condition with its state.")

@@ -49,9 +49,7 @@ def check_names(text: str, context: Context) -> None:
 
 
 def filter_in_context(text: str, context: Context) -> Filter:
-    """Parse a filter and substitute its `$name` variables. Raises FilterError if it is invalid or a value is
-    missing.
-    """
+    """Parse a filter and substitute its `$name` variables. Raises FilterError, also for a missing value."""
     if not names_in(text):
         return parse(text)
     template = template_of_text(text)

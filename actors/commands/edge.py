@@ -192,10 +192,10 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
     from actors.edge.control import uplink_report
 
     directory = _uplink_directory(config_path)
-    found = uplink_report(directory)
-    faults = faults_of(found.flows("uplink"), max_cut) + _pipeline_faults(directory)
-    document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(found) | {"health": faults}))
-    click.echo(document if as_json else "\n".join([*found.lines(), *verdict_lines(faults)]))
+    uplink = uplink_report(directory)
+    faults = faults_of(uplink.flows("uplink"), max_cut) + _pipeline_faults(directory)
+    document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(uplink) | {"health": faults}))
+    click.echo(document if as_json else "\n".join([*uplink.lines(), *verdict_lines(faults)]))
     ctx.exit(1 if faults else 0)
 
 
@@ -289,10 +289,10 @@ def _readings(config: Config, text: bytes, topic: str | None) -> list[Reading]:
         if not is_topic(topic):
             raise click.BadParameter(f"{topic!r} is not a topic name", param_hint="--topic")
         reader = payload_reader(with_devices(config))
-        found = reader.readings(topic, text)
+        decoded = reader.readings(topic, text)
         return [
-            Reading(one, Content(payload=reading_payload(one) if len(found) > 1 else text), time_us=now_us)
-            for one in found
+            Reading(one, Content(payload=reading_payload(one) if len(decoded) > 1 else text), time_us=now_us)
+            for one in decoded
         ]
     try:
         return [Reading(msgspec.json.decode(text, type=dict[str, Value]), time_us=now_us)]

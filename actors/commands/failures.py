@@ -14,7 +14,7 @@ import click
 from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 
-_NOT_IN_EDGE = ("cryptography", "ray", "pyarrow", "pyroaring")
+_NOT_IN_EDGE = ("cryptography", "ray", "pyarrow", "pyroaring")  # modules that the extra `edge` does not install
 _SHOWN = 100  # characters of a filter shown around an error
 
 

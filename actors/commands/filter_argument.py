@@ -9,6 +9,7 @@ import click
 
 from cluster.errors import FilterError
 
+# Matches quoted text, so that an @ inside it is skipped, or a last argument @"FILE", @'FILE' or @FILE.
 _QUOTED_OR_FILE = re.compile(
     r""""(?:[^"\\]++|\\.)*+"|'[^']*+'|`[^`]*+`|(?<=,)\s*+@(?:"([^"]++)"|'([^']++)'|([^)]++))(?=\s*\))""", re.DOTALL
 )
@@ -18,7 +19,7 @@ def with_area_files(text: str) -> str:
     """Replace each `@FILE` argument in a filter by the area in that GeoJSON or WKT file. Raises FilterError."""
 
     def area(found: re.Match[str]) -> str:
-        if found.lastindex is None:
+        if found.lastindex is None:  # quoted text; only a file's name is captured
             return found[0]
         from cluster.language.polygon_input import canonical_area
 

@@ -215,18 +215,18 @@ def status(ctx: click.Context, directory: str | None, as_json: bool, max_cut: fl
 
     documents: dict[str, dict[str, Any] | None] = {}
     texts = []
-    for one in _directories(directory):
+    for folder in _directories(directory):
         try:
-            found = uplink_report(one)
+            uplink = uplink_report(folder)
         except NoUplink:
-            documents[str(one)], lines = None, ["not running"]
+            documents[str(folder)], lines = None, ["not running"]
         else:
-            faults = faults_of(found.flows("link"), max_cut)
-            documents[str(one)] = msgspec.structs.asdict(found) | {"health": faults}
-            lines = [*found.lines(), *verdict_lines(faults)]
-        texts.append("\n".join([f"{one}:", *lines]))
+            faults = faults_of(uplink.flows("link"), max_cut)
+            documents[str(folder)] = msgspec.structs.asdict(uplink) | {"health": faults}
+            lines = [*uplink.lines(), *verdict_lines(faults)]
+        texts.append("\n".join([f"{folder}:", *lines]))
     click.echo(msgspec.json.format(msgspec.json.encode(documents)) if as_json else "\n\n".join(texts))
-    ctx.exit(0 if all(one and not one["health"] for one in documents.values()) else 1)
+    ctx.exit(0 if all(document and not document["health"] for document in documents.values()) else 1)
 
 
 @link.command(short_help="Print the last readings that have left.")

@@ -43,16 +43,16 @@ def config_for(place: str | None, config_path: str | None) -> Config:
     from actors.storage.output_storage import output_location
 
     config = chosen_config(config_path, surely=place is None)
-    own = config.output.path
+    configured = config.output.path
     if place is None:
-        if own is None:
+        if configured is None:
             raise ConfigError("output.path: is not set, and no folder was given: there is no matched output to look at")
         return config
     place = place if "://" in place else str(Path(place).expanduser().absolute())
-    if own is not None and place.rstrip("/") == output_location(config).partition("?")[0].rstrip("/"):
+    if configured is not None and place.rstrip("/") == output_location(config).partition("?")[0].rstrip("/"):
         return config
     output = replace(config.output, path=place)
-    if "?" in place or place.split("/")[:3] != (own or "").split("/")[:3]:
+    if "?" in place or place.split("/")[:3] != (configured or "").split("/")[:3]:  # own settings, or another bucket
         output = replace(output, endpoint=None, region=None, credentials_file=None)
     return replace(config, output=output, store=StoreSettings())
 
@@ -128,20 +128,27 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool, pat
     if paths:
         root = output_location(config)
         root = root.partition("?")[0] if "://" in root else root
-        for one in segments:
-            click.echo(f"{root.rstrip('/')}/{one.path}")
+        for segment in segments:
+            click.echo(f"{root.rstrip('/')}/{segment.path}")
         return
     if as_json:
-        for one in segments:
-            click.echo(msgspec.json.encode(one))
+        for segment in segments:
+            click.echo(msgspec.json.encode(segment))
         return
     rows = [
-        (str(one.slot), f"{one.first:,}", f"{one.last:,}", f"{one.rows:,}", size_text(one.bytes), one.path)
-        for one in segments
+        (
+            str(segment.slot),
+            f"{segment.first:,}",
+            f"{segment.last:,}",
+            f"{segment.rows:,}",
+            size_text(segment.bytes),
+            segment.path,
+        )
+        for segment in segments
     ]
     click.echo(table([("slot", "first", "last", "rows", "size", "segment"), *rows]))
-    for slot, there in log.slots().items():
-        click.echo(f"slot {slot}: offsets {there.first:,} up to before {there.next:,}")
+    for slot, offsets in log.slots().items():
+        click.echo(f"slot {slot}: offsets {offsets.first:,} up to before {offsets.next:,}")
 
 
 @output.command(short_help="Read every segment and check it.")
@@ -215,12 +222,12 @@ def tail(
     selection = Selection(log, filter, 0 if past is None else time_us(past.since, time.time_ns() // 1000))
     if past is not None and click.get_current_context().get_parameter_source("count") is ParameterSource.DEFAULT:
         count = None
-    upto = {slot: selection.start_of_last(slot, count) for slot in log.slots()}
+    next_offsets = {slot: selection.start_of_last(slot, count) for slot in log.slots()}
     while True:
-        for slot, there in log.slots().items():
-            for line in _lines(selection.rows(slot, max(upto.get(slot, 0), there.first), there.next)):
+        for slot, offsets in log.slots().items():
+            for line in _lines(selection.rows(slot, max(next_offsets.get(slot, 0), offsets.first), offsets.next)):
                 click.echo(line)
-            upto[slot] = there.next
+            next_offsets[slot] = offsets.next
         if not follow:
             return
         sys.stdout.flush()

@@ -184,25 +184,31 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
 
     config = chosen_config(config_path)
     settings, failures = settings_of(config), []
-    first, *others = [keys] if keys else {one.keys for one in settings.tables.values()}
-    if others or not device:
+    key_names, *other_keys = [keys] if keys else {one.keys for one in settings.tables.values()}
+    if other_keys or not device:
         raise CommandFailure("the tables have different keys; choose one with --key" if device else "DEVICE is empty")
     lake = open_disk(settings.to)
-    request = erasing.request_erasure(lake, state.Erasure(device, first, time.time_ns() // 1000))
+    request = erasing.request_erasure(lake, state.Erasure(device, key_names, time.time_ns() // 1000))
     click.echo(f"erasing {device}; after Ctrl-C, run this command again", err=True)
-    tables, copies, unhandled = partial(delta.Table, lake), [], {one for one in lake.names("") if one[0] not in "_."}
+    open_table = partial(delta.Table, lake)
+    copies = []  # the places where the device's data may remain, for the final message
+    unhandled = {folder for folder in lake.names("") if folder[0] not in "_."}  # the tables not erased so far
     for name in settings.tables:
         try:
             _finish(config, name)
-            derived = erasing.aggregates_of(tables, name)
-            family = [one for one in (tables(name), tables(name + REJECTED_SUFFIX), *derived) if one.refresh()]
+            aggregates = erasing.aggregates_of(open_table, name)
+            family = [
+                one for one in (open_table(name), open_table(name + REJECTED_SUFFIX), *aggregates) if one.refresh()
+            ]
             count = family[0].state.erased[request].rows if family and request in family[0].state.erased else 0
             click.echo(f"table {name}: erased {count:,} rows" + ("" if count else f"; none had the name {device!r}"))
             unhandled -= {one.name for one in family}
             for one in family:
-                kept = one.delta.metadata().configuration.get(delta.RETENTIONS[0], "1 week").removeprefix("interval ")
-                copies.append(f"old versions of {one.name}: {kept} and 10 minutes, if the pipeline runs")
-            for one in derived if settings.postgres else ():
+                retention = (
+                    one.delta.metadata().configuration.get(delta.RETENTIONS[0], "1 week").removeprefix("interval ")
+                )
+                copies.append(f"old versions of {one.name}: {retention} and 10 minutes, if the pipeline runs")
+            for one in aggregates if settings.postgres else ():
                 from actors.pipeline.postgres import PostgresCopy
 
                 with closing(PostgresCopy(config)) as copy:
@@ -212,7 +218,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
             failures.append(f"table {name}: {str(error).removeprefix(f'table {name} ')}")
     age_s = config.output.retention_age_s
     copies += [
-        f"aggregates of expired rows, in a table whose key is no longer {', '.join(first)}: until they expire",
+        f"aggregates of expired rows, in a table whose key is no longer {', '.join(key_names)}: until they expire",
         "files that other programs wrote into these tables: until you run VACUUM",
         *(f"{one}, in the lake and in PostgreSQL: not erased" for one in sorted(unhandled)),
         "the matched output: " + (f"up to {duration_text(age_s * 1.25)}" if age_s else "no limit of age is set"),
@@ -233,17 +239,20 @@ def _finish(config: Config, name: str) -> TableStatus:
 
     settings = settings_of(config)
     config = replace(config, pipeline=replace(settings, tables={name: settings.tables[name]}))
-    begun_s, loaded_s, shown, own = time.time(), None, "", None
+    begun_s = time.time()
+    loaded_s = None  # when the rows had caught up; the aggregates follow in a second stage
+    shown = ""
+    local_pipeline = None
     while True:
         # New readings may keep arriving, so each stage only has to pass the moment at which it began.
-        (found,), now_s = table_statuses(config), time.time()
-        if found.error and found.task != "erasing":
-            raise CommandFailure(found.error)
-        if not found.task and (not found.lag_rows or found.lag_s < now_s - begun_s):
+        (current,), now_s = table_statuses(config), time.time()
+        if current.error and current.task != "erasing":
+            raise CommandFailure(current.error)
+        if not current.task and (not current.lag_rows or current.lag_s < now_s - begun_s):
             loaded_s = loaded_s or now_s
-            if found.aggregates_lag_s <= now_s - loaded_s:
-                return found
-        progress = found.task or f"{found.rows:,} rows; {found.lag_rows:,} rows of the output are unread"
+            if current.aggregates_lag_s <= now_s - loaded_s:
+                return current
+        progress = current.task or f"{current.rows:,} rows; {current.lag_rows:,} rows of the output are unread"
         if shown != (shown := f"table {name}: {progress}"):
             click.echo(shown, err=True)
         report = _reported(config)
@@ -254,15 +263,15 @@ def _finish(config: Config, name: str) -> TableStatus:
                 raise CommandFailure(next(one.error for one in report.tables if one.name == name))
             time.sleep(POLL_S)
             continue
-        if own is None:
+        if local_pipeline is None:
             from cluster.spark.session import session
 
             try:
                 spark = session(f"kittiwake-{config.name}", master=settings.spark)
             except Exception as failure:  # its message may quote a token
                 raise CommandFailure(describe(failure)) from None
-            own = rounds.Pipeline(spark, log_of(config), settings_of(config), lambda step: click.echo(step, err=True))
-        if error := own.run_round()[0].error:
+            local_pipeline = rounds.Pipeline(spark, log_of(config), settings_of(config), partial(click.echo, err=True))
+        if error := local_pipeline.run_round()[0].error:
             raise CommandFailure(without_token(error))
 
 

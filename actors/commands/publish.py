@@ -39,9 +39,9 @@ class LineCounts:
     """The word for one input in messages: `line`, or `reading` for arguments."""
     line: int = 0
     """Number of the last input line passed to the client for publishing."""
-    handed: int = 0
-    bad: int = 0
-    refused_here: int = 0
+    handed: int = 0  # readings passed to the client
+    bad: int = 0  # lines that could not be parsed
+    refused_here: int = 0  # readings that the client rejected without sending them; their errors have no sequence
 
 
 @click.command(short_help="Publish a reading, or JSON lines from stdin.")
@@ -86,7 +86,7 @@ def pub(
         raise click.UsageError("--key replaces a valid reading, so it needs --valid-for, such as 1h or inf")
     given = list(enumerate((reading.encode("utf-8", "surrogateescape") for reading in readings), 1))
     counts = LineCounts("reading" if given else "line")
-    rejected = 0
+    rejected = 0  # by the cluster
     interrupted: Interrupted | None = None
 
     async def publish(_: object) -> None:
@@ -192,7 +192,7 @@ async def read_lines(stream: IO[bytes]) -> AsyncIterator[list[tuple[int, bytes]]
     read = _reader(stream)
 
     def pump() -> None:
-        chunk = b"-"
+        chunk = b"-"  # any non-empty value; an empty chunk marks the end of the input
         while chunk:
             free_slots.acquire()
             try:

@@ -158,8 +158,8 @@ def replay(
 class ReplayOutcome:
     """Counts how many readings a replay has submitted, and how many of them were rejected."""
 
-    handed: int = 0
-    refused: list[RejectedError] = field(default_factory=list)
+    handed: int = 0  # readings passed to the client
+    refused: list[RejectedError] = field(default_factory=list)  # one without a sequence was rejected before sending
     refused_by_cluster: int = 0
 
     @property

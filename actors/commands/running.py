@@ -58,11 +58,7 @@ class SignalHandlers:
 
 
 def run(command: Callable[[SignalHandlers], Coroutine[Any, Any, T]], *, fast: bool = False) -> T:
-    """Run a command's coroutine and return its result. Raises Interrupted if a signal cancelled it.
-
-    Args:
-        fast: Use uvloop if it is installed.
-    """
+    """Run a command's coroutine, on uvloop if `fast` and installed. Raises Interrupted if a signal cancelled it."""
 
     async def supervised() -> T:
         loop = asyncio.get_running_loop()

@@ -37,14 +37,13 @@ def layer_of(text: str) -> str | None:
 def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> dict[str, int]:
     """Parse layer sizes written as `matchers=3 exit_points=2`, `matchers 3`, `3 matchers` or `--exit-points 2`."""
     parts = re.split(r"[\s=:]+", re.sub(r"(?<!\S)--(?=[A-Za-z])", "", " ".join(words)).strip())
-    runs = [
-        (named, " ".join(run)) for named, run in itertools.groupby(parts, lambda part: part[:1].isalpha())
-    ]  # names and counts alternate, in either order
+    # Names and counts alternate, in either order. A name may have several words.
+    runs = [(is_name, " ".join(run)) for is_name, run in itertools.groupby(parts, lambda part: part[:1].isalpha())]
     if len(runs) % 2:
         raise click.BadParameter(f"{' '.join(words)!r} is not of the form matchers=3", ctx, param)
-    found: dict[str, int] = {}
-    for first, second in zip(runs[::2], runs[1::2], strict=True):
-        name, count = (first[1], second[1]) if first[0] else (second[1], first[1])
+    counts: dict[str, int] = {}
+    for (name_is_first, first), (_, second) in zip(runs[::2], runs[1::2], strict=True):
+        name, count = (first, second) if name_is_first else (second, first)
         layer = COPIES if re.fullmatch(r"(matchers?[\s_-]+)?cop(y|ies)", name.lower()) else layer_of(name)
         layer = WORKERS if name.lower() in ("worker", WORKERS) else layer
         if layer is None:
@@ -52,10 +51,10 @@ def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]
             raise click.BadParameter(f"unknown layer {name!r}; expected one of {known}", ctx, param)
         if not (count.isascii() and count.isdigit()) or not int(count):
             raise click.BadParameter(f"{layer}: {count!r} is not a whole number above 0", ctx, param)
-        if layer in found:
+        if layer in counts:
             raise click.UsageError(f"{layer} is given twice", ctx)
-        found[layer] = int(count)
-    return found
+        counts[layer] = int(count)
+    return counts
 
 
 def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:

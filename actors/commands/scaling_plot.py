@@ -12,7 +12,7 @@ from autoscaler.inputs.signals import LAYERS
 from autoscaler.simulation.replay import Point, Trace
 
 COLOURS = dict(zip(LAYERS, ("#7a7a7a", "#2a7f9e", "#b02a2a", "#3f8f3f"), strict=True))
-UNITS = (
+UNITS = (  # for the time axis: the shortest span that uses a unit, the unit's seconds, and its name
     (3 * 86_400.0, 86_400.0, "days"),
     (3 * 3600.0, 3600.0, "hours"),
     (300.0, 60.0, "minutes"),

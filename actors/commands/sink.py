@@ -62,17 +62,17 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
     ]
     for name, one in sinks.items():
         keys = ("queued", "delivered", "dead_letters", "dropped")
-        queued, *counts = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
+        queued, delivered, dead_letters, dropped = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
         state = one["state"] + (", previous filter" if one.get("has_previous_filter") else "")
         state += f", {one['held']:,} muted" if one.get("held") else ""
         lag = duration_text(one["lag_s"]) if one.get("lag_s") else "-"
         age = duration_text(max(0, time.time() - (one.get("last_failure") or 0)))
         error = f"{age} ago: {one['error']}" if one.get("error") else ""
         if one.get("gaps"):  # a gap in the stored past, as after a restore, may or may not have had notifications
-            counts[-1] += f" and {plural(one['gaps'], 'gap')}"
+            dropped += f" and {plural(one['gaps'], 'gap')}"
         if one.get("incomplete"):
-            counts[0] += f" ({one['incomplete']:,} incomplete)"
-        rows.append((name, one.get("kind", "-"), state, queued, lag, *counts, error))
+            delivered += f" ({one['incomplete']:,} incomplete)"
+        rows.append((name, one.get("kind", "-"), state, queued, lag, delivered, dead_letters, dropped, error))
     click.echo(json.dumps(sinks, indent=2) if as_json else table(rows) if sinks else "this cluster has no sinks")
     for name, one in sinks.items():
         if "warning" in one and not as_json:

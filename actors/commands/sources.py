@@ -1,4 +1,7 @@
-"""`kittiwake sources`: lists the announced sources, or the parts of an area that no source covers."""
+"""`kittiwake sources`: lists the announced sources, or the parts of an area that no source covers.
+
+A *card* is a source's entry in the cluster's list: its publisher, its announcement and its details.
+"""
 
 from __future__ import annotations
 

@@ -72,8 +72,8 @@ def stop(name: str | None, config_path: str | None) -> None:
 
 def _has_launcher(config: Config) -> bool:
     """Return whether a process on this machine has launched the cluster, and will stop it when it gets a signal."""
-    one = running_in(config.directory, running())
-    return one is not None and is_process(one.run)
+    cluster = running_in(config.directory, running())
+    return cluster is not None and is_process(cluster.run)
 
 
 def _stop_detached(config: Config) -> None:
@@ -94,19 +94,19 @@ def _stop_detached(config: Config) -> None:
 
 def _running(given: str | None) -> Running:
     """Return the cluster to stop. Raises KittiwakeError if it is not running or the choice is ambiguous."""
-    found = running()
+    clusters = running()
     if given is None:
-        if not found:
+        if not clusters:
             raise KittiwakeError("no cluster runs here (`kittiwake up` starts one)")
-        if len(found) > 1:
+        if len(clusters) > 1:
             raise KittiwakeError(
-                f"{len(found)} clusters are running here; select one: kittiwake stop NAME{these_run(found)}"
+                f"{len(clusters)} clusters are running here; select one: kittiwake stop NAME{these_run(clusters)}"
             )
-        return found[0]
+        return clusters[0]
     config = named_config(given)
-    one = running_in(config.directory, found)
-    if one is not None:
-        return one
+    cluster = running_in(config.directory, clusters)
+    if cluster is not None:
+        return cluster
     read_run_file(config)  # if the run file is missing, raises an error that lists the running clusters
     raise KittiwakeError(f"no cluster {config.name!r} runs here: its `kittiwake up` process has exited")
 
@@ -128,15 +128,15 @@ async def _processes(config: Config) -> dict[int, int]:
     return {pid: at for pid, at in began.items() if at is not None}
 
 
-def _signal(one: Running) -> None:
+def _signal(cluster: Running) -> None:
     """Send SIGINT to `kittiwake up`, unless it is already stopping: a second signal would skip the clean shutdown."""
-    name, pid = one.run.name, one.run.pid
-    if not is_process(one.run):
+    name, pid = cluster.run.name, cluster.run.pid
+    if not is_process(cluster.run):
         raise CommandFailure(
-            f"cluster {name!r} runs on the Ray at {one.config.ray.address}, and the `kittiwake up` that started it is "
-            "gone: `ray stop` ends it together with Ray"
+            f"cluster {name!r} runs on the Ray at {cluster.config.ray.address}, and the `kittiwake up` that started "
+            "it is gone: `ray stop` ends it together with Ray"
         )
-    if read_run_file(one.config).ending:
+    if read_run_file(cluster.config).ending:
         click.echo(f"kittiwake: cluster {name!r} is ending already", err=True)
         return
     try:

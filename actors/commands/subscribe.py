@@ -216,7 +216,7 @@ async def _subscribe(
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
     async with connected(options, burst=True, **session) as client:
-        if session and client.held:
+        if session and client.held:  # the durable session has subscriptions from an earlier run
             _check_same_subscriptions(client, filters, policy if wake else policy + PASSIVE)
             initial = "none"  # "valid" would open the subscriptions a second time
         if session:
@@ -225,7 +225,7 @@ async def _subscribe(
             if context:
                 await client.set_context(context)
             stream = await client.subscribe_many(filters, policy=policy, initial=initial, wakes=wake)
-            places = {number: place for place, number in enumerate(stream.ids)}
+            places = {number: place for place, number in enumerate(stream.ids)}  # filter positions by subscription id
             click.echo("subscribed", err=True)
             explaining = (
                 asyncio.create_task(_explain_silence(client, stream.ids, filters, silent)) if _has_reader() else None
@@ -290,7 +290,7 @@ async def _explain_silence(
     The filters are checked periodically. A filter that cannot match is reported only once.
     """
     explained: set[int] = set()
-    published = True
+    has_reported_no_readings = False
     delay_s = SILENT_S
     while silent - explained:
         await asyncio.sleep(delay_s)
@@ -300,8 +300,8 @@ async def _explain_silence(
                 fit = await client.fit(ids[place])
             except KittiwakeError:
                 return  # a lost connection is reported elsewhere
-            if not fit.readings and published:
-                published = False
+            if not fit.readings and not has_reported_no_readings:
+                has_reported_no_readings = True
                 click.echo("nothing yet: no reading has been published", err=True)
             if not fit.possible:
                 explained.add(place)
@@ -317,7 +317,7 @@ def _enveloped(notification: Notification, places: dict[int, int]) -> dict[str, 
         "filters": sorted(places[number] for number in notification.subscription_ids if number in places),
         "attributes": notification.attributes,
     }
-    if notification.number:
+    if notification.number:  # only a rule's results are numbered
         facts = {name: getattr(notification, name) for name in ("what", "per", "at", "since", "rank", "number")}
         envelope |= {name: value for name, value in facts.items() if value is not None}
     return envelope

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 KEYS_TO_QUIT = (b"q", b"Q")
-TAKE_SCREEN, GIVE_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
+TAKE_SCREEN, GIVE_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"  # the alternate screen, without a cursor
 HOME, TO_LINE_END, TO_SCREEN_END = "\x1b[H", "\x1b[K", "\x1b[J"
-OPERATIONS, DECISIONS = 4, 3
+OPERATIONS, DECISIONS = 4, 3  # how many of the latest are shown
 
 
 @click.command(short_help="Watch a running cluster.")
@@ -151,8 +151,8 @@ class Live:
             self._show(await snapshot(self._admin))
         except KittiwakeError as error:
             last = self._view
-            said = f"as of {last.at:%H:%M:%S}: {error}"
-            self._show(TopView(last.at, last.status, last.operations, last.decisions, said))
+            trouble = f"as of {last.at:%H:%M:%S}: {error}"
+            self._show(TopView(last.at, last.status, last.operations, last.decisions, trouble))
 
     def _show(self, view: TopView) -> None:
         self._view = view

@@ -50,7 +50,7 @@ class TopView:
     """Recent scaling operations, oldest first."""
     decisions: Sequence[Document] = ()
     """Recent autoscaler decisions (`autoscaler.controller.Entry` as JSON), oldest first."""
-    trouble: str = ""
+    trouble: str = ""  # why the last refresh failed, if it did
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ class _Row:
     state: str
     pid: str
     metrics: Document
-    is_layer: bool = False
+    is_layer: bool = False  # whether the row sums up a layer, instead of showing one slice
     partition: int | None = None
 
     @property
@@ -75,20 +75,20 @@ class _Column:
     head: str
     keep: int
     cell: Callable[[_Row], Segment]
-    left: bool = False
+    left: bool = False  # left-aligned
 
 
 def screen(view: TopView, width: int, height: int, *, color: bool = False) -> list[str]:
     """Render at most `height` lines of at most `width` columns, with ANSI colours if `color` is set."""
-    top = [*_summary(view, width), []]
-    rows = _rows(view)
-    rest = max(height - len(top) - 1, 0)
+    header = [*_summary(view, width), []]
+    groups = _rows(view)
+    body_lines = max(height - len(header) - 1, 0)  # the table's heading takes one line
     footer = _footer(view)
-    wanted = sum(len(group) + (len(group) > 1) for group in rows)  # several slices also get a summary row
-    space = max(rest - wanted, min(FOOTER_LEAST, len(footer)) if height >= TALL else 0)
-    footer = footer[: min(space, rest)]
-    shown = _fitting(rows, rest - len(footer))
-    lines = [*top, *_table(shown, width), *footer][:height]
+    table_lines = sum(len(group) + (len(group) > 1) for group in groups)  # several slices also get a summary row
+    footer_lines = max(body_lines - table_lines, min(FOOTER_LEAST, len(footer)) if height >= TALL else 0)
+    footer = footer[: min(footer_lines, body_lines)]
+    shown = _fitting(groups, body_lines - len(footer))
+    lines = [*header, *_table(shown, width), *footer][:height]
     return [_painted(_clipped(line, width), color) for line in lines]
 
 
@@ -250,7 +250,7 @@ def _fitting(groups: list[list[_Row]], space: int) -> list[_Row]:
     chosen = {id(row) for row in busiest}
     if needed > space:
         singles = [row for group in groups if len(group) == 1 for row in group]
-        left = max(space - len(groups), 0)
+        left = max(space - len(groups), 0)  # each layer takes one line: its summary, or its only slice
         chosen = {id(row) for row in singles}
         chosen |= {id(row) for row in [row for row in busiest if id(row) not in chosen][:left]}
     rows: list[_Row] = []

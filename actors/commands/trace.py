@@ -51,8 +51,8 @@ def trace(client_id: str, seconds: float | None, as_json: bool, config_path: str
 async def follow(admin: Admin, client_id: str, seconds: float | None, as_json: bool) -> None:
     """Poll and print the trace. Raises KittiwakeError if it is refused, or if the cluster stays unreachable."""
     key, begun_s = secrets.token_hex(8), time.monotonic()
-    heard_s: float | None = None
-    gap = ""
+    heard_s: float | None = None  # the time of the last answer
+    gap = ""  # why entries may be missing now
     while True:
         former_gap = gap
         try:

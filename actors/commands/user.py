@@ -170,8 +170,8 @@ def add(
             raise CommandFailure(f"{name!r}: {reason}")
         if role not in roles:
             wrong = "which role?" if role is None else f"there is no role {role!r}."
-            there = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
-            raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {there}")
+            known_roles = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
+            raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {known_roles}")
 
     # A mistake is reported before the user is asked to confirm or to type a password.
     check(before, path)
@@ -228,11 +228,11 @@ def import_users(
     kittiwake user import trucks.csv --update
     """
     config = _config(config_path)
-    found = read_user_table(file, table, name_column)
-    click.echo("\n".join(found.notes), err=True)
+    user_table = read_user_table(file, table, name_column)
+    click.echo("\n".join(user_table.notes), err=True)
     reader = users_reader(config)
     before = or_template(reader.text())
-    planned = UserImport(found, before, reader.name, role=role, updates=update, accepts_weak=weak)
+    planned = UserImport(user_table, before, reader.name, role=role, updates=update, accepts_weak=weak)
     if planned.has_changes and not dry_run:
         if not yes and (before == NEW_FILE or config.store.url is None):
             _confirm(run(lambda _: open_connections(config)))
@@ -404,9 +404,9 @@ def check(
 def _config(path: str | None) -> Config:
     """Return the effective configuration. For a running cluster, this is the one that it was started with."""
     config = chosen_config(path, guarded=False)
-    one = running_in(config.directory, running())
-    if one is not None and not config.is_detached:
-        config = one.config
+    cluster = running_in(config.directory, running())
+    if cluster is not None and not config.is_detached:
+        config = cluster.config
     adopt_users_file(config)
     return config
 

@@ -200,5 +200,5 @@ async def open_connections(config: Config) -> int:
         return 0
     connected: int = (await admin.status())["sessions"]
     # The cluster's own clients, such as an uplink, reconnect with their login.
-    own = (await admin.clients(f"{INTERNAL_USER}/"))["clients"] if connected else []
-    return max(connected - sum(1 for one in own if one["connected"]), 0)
+    internal = (await admin.clients(f"{INTERNAL_USER}/"))["clients"] if connected else []
+    return max(connected - sum(1 for one in internal if one["connected"]), 0)

@@ -53,35 +53,30 @@ def verdicts(
         CommandFailure: A reading or the filter is invalid.
     """
     permission = permission_in(document, name, user.role, client or CLIENT)
-    found = []
+    checks = []
     if user.disabled:
-        found.append(PermissionCheck(False, f"no: {name} is disabled"))
+        checks.append(PermissionCheck(False, f"no: {name} is disabled"))
     if publish is not None:
-        found.append(_publishes(permission, _packed(publish, "--publish", config), config))
+        checks.append(_publishes(permission, _packed(publish, "--publish", config), config))
     if receive is not None:
         admits = permission.admits(_packed(receive, "--receive", config))
-        found.append(PermissionCheck(admits, "yes" if admits else f"no: receive is {permission.receives}"))
+        checks.append(PermissionCheck(admits, "yes" if admits else f"no: receive is {permission.receives}"))
     if filter is not None:
-        found.append(_subscribes(permission, filter, config))
+        checks.append(_subscribes(permission, filter, config))
     if publish is receive is filter is None:
         sets = permission.set_values
         written = f", with {json.dumps(sets, ensure_ascii=False)} written into it" if sets else ""
-        found.append(
-            PermissionCheck(
-                True, f"role:    {user.role}\npublish: {permission.publishes}{written}\nreceive: {permission.receives}"
-            )
-        )
-    return found
+        summary = f"role:    {user.role}\npublish: {permission.publishes}{written}\nreceive: {permission.receives}"
+        checks.append(PermissionCheck(True, summary))
+    return checks
 
 
 def _publishes(permission: Permission, payload: bytes, config: Config) -> PermissionCheck:
     try:
         written = permission.published(payload, topic_reader(config))
     except NotPermittedError as error:
-        reason = str(error)
-        return PermissionCheck(
-            False, f"no: publish is {permission.publishes}" if "permission" in reason else f"no: {reason}"
-        )
+        reason = f"publish is {permission.publishes}" if "permission" in str(error) else str(error)
+        return PermissionCheck(False, f"no: {reason}")
     changed = "" if written == payload else f", as {json.dumps(msgspec.msgpack.decode(written), ensure_ascii=False)}"
     return PermissionCheck(True, f"yes{changed}")
 
@@ -89,26 +84,28 @@ def _publishes(permission: Permission, payload: bytes, config: Config) -> Permis
 def _subscribes(permission: Permission, text: str, config: Config) -> PermissionCheck:
     limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
     try:
-        wanted = filter_in_any_context(read_subscription(text, limits)[0], limits)
+        requested = filter_in_any_context(read_subscription(text, limits)[0], limits)
     except FilterError as error:
         raise CommandFailure(show_filter_error(text, error)) from error
     try:
-        form = permission.joined(wanted.tree, limits)
+        permitted = permission.joined(requested.tree, limits)
     except FilterError as error:
         return PermissionCheck(False, f"no: {error}")
-    tree = tree_of_normal(form)
+    tree = tree_of_normal(permitted)
     answer = f"yes: {'everything' if tree is None else text_of(tree)}"
-    if counterexample(form, wanted.normal_form) is not None:
+    if counterexample(permitted, requested.normal_form) is not None:
         answer += f"\nnote: the role narrows this filter, because receive is {permission.receives}"
-    if permission.unrestricted_receive or NAME_ATTRIBUTE not in attributes_of(wanted.tree):
+    if permission.unrestricted_receive or NAME_ATTRIBUTE not in attributes_of(requested.tree):
         return PermissionCheck(True, answer)
+    # The filter asks for the results of conditions, which the role may withhold.
     conditions = run(lambda _: _conditions(config))
-    warning = permission.results.warning(wanted.normal_form, conditions)
+    warning = permission.results.warning(requested.normal_form, conditions)
     if not warning:
         return PermissionCheck(True, answer)
     withheld = {name for name, one in conditions.items() if not permission.results.covers(one)}
-    asking = conjunctions_naming(wanted.normal_form, NAME_ATTRIBUTE)
-    if asking == wanted.normal_form and withheld.issuperset(asked_names(asking) or conditions):
+    asking = conjunctions_naming(requested.normal_form, NAME_ATTRIBUTE)
+    # The answer is no if the filter asks for nothing but results, and all of those are withheld.
+    if asking == requested.normal_form and withheld.issuperset(asked_names(asking) or conditions):
         return PermissionCheck(False, f"no: {warning}")
     return PermissionCheck(True, f"{answer}\nwarning: {warning}")
 

@@ -55,7 +55,8 @@ def apply(file: Path, force: bool, config_path: str | None) -> None:
     def replaced(stored: StoredUsers) -> StoredUsers:
         after, damage = stored.with_file(file.absolute(), text)  # with the header, so that line numbers are right
         body = text[header.end() :] if header else text
-        if not force and stored.revision not in (0, header and int(header[1])) and body != stored.text:
+        is_up_to_date = stored.revision in (0, header and int(header[1]))  # at revision 0, the store has no users
+        if not force and not is_up_to_date and body != stored.text:
             raise CommandFailure(
                 f"{file} is not based on the stored users, which are at revision {stored.revision}: repeat your edit "
                 "on a new `kittiwake user export`, or discard the other changes with --force"

@@ -42,7 +42,7 @@ class UserImport:
         self._changes = self._plan(text, source)
         known = set(names_in(text, source)[1])
         self._new = [row for row in table.rows if row.name not in known]
-        self._secrets: dict[str, str] = {}
+        self._secrets: dict[str, str] = {}  # the hashed secrets of the new users, by name
         self._passwords = [row for row in self._new if row.password]
         short = [row.name for row in self._passwords if len(row.password) < PASSWORD_CHARACTERS]
         if short and not accepts_weak:

@@ -44,20 +44,20 @@ def show_users(config: Config, *, as_json: bool) -> None:
     rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
     documents: list[dict[str, object]] = []
     for name in dict.fromkeys([*users, *(usage or ())]):
-        one = users.get(name)
+        user = users.get(name)
         unlisted = "internal" if name == INTERNAL_USER else "token_or_directory"
-        rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", METHODS[unlisted]))
-        documents.append({"name": name, "role": one.role if one else None, "disabled": bool(one and one.disabled)})
-        documents[-1]["logins"] = _logins(one) if one else [{"method": unlisted}]
-        documents[-1]["listeners"] = one.listeners if one else ()
-        if one is not None and one.attributes:
-            documents[-1]["attributes"] = one.attributes
+        rows.append((name, user.role, _logs_in_by(user)) if user else (name, "", METHODS[unlisted]))
+        documents.append({"name": name, "role": user.role if user else None, "disabled": bool(user and user.disabled)})
+        documents[-1]["logins"] = _logins(user) if user else [{"method": unlisted}]
+        documents[-1]["listeners"] = user.listeners if user else ()
+        if user is not None and user.attributes:
+            documents[-1]["attributes"] = user.attributes
         if usage is not None:
             used = usage.get(name, Usage())
             rows[-1] += _cells(used)
             documents[-1] |= msgspec.to_builtins(used, order="deterministic")
-    if any(one.attributes for one in users.values()):
-        cells = (flow_yaml(one["attributes"])[1:-1] if "attributes" in one else "" for one in documents)
+    if any(user.attributes for user in users.values()):
+        cells = (flow_yaml(entry["attributes"])[1:-1] if "attributes" in entry else "" for entry in documents)
         rows = [(*row, cell) for row, cell in zip(rows, ["ATTRIBUTES", *cells], strict=True)]
     if not as_json:
         click.echo(f"{users_reader(config).name}:", err=True)
@@ -98,6 +98,7 @@ def _logins(user: User) -> list[dict[str, str]]:
     for text in user.secrets:
         secret, until = parse_secret(text), text.partition(" until ")[2]
         method = "password" if secret.iterations is None else "mosquitto_password"
+        # Generated secrets have no salt.
         method = "weak_password" if secret.is_weak else method if secret.salt else "secret"
         logins.append({"method": method} | ({"until": until} if until else {}))
     if user.anonymous:

@@ -155,11 +155,11 @@ def _row(cells: Publication, fields: dict[str, str], attributes: dict[str, str])
                 raise ValueError(f"{column}: {reason}")
             values[name] = str(value).lower() if isinstance(value, bool) else value
     return UserRow(
-        texts["name"],
-        texts.get("role", ""),
-        texts.get("password", ""),
-        texts.get("certificate"),
-        tuple(re.findall(r"[^\s,;]+", texts["listeners"])) if "listeners" in texts else None,
-        _TRUTH[texts["disabled"].lower()] if "disabled" in texts else None,
-        values,
+        name=texts["name"],
+        role=texts.get("role", ""),
+        password=texts.get("password", ""),
+        certificate=texts.get("certificate"),
+        listeners=tuple(re.findall(r"[^\s,;]+", texts["listeners"])) if "listeners" in texts else None,
+        disabled=_TRUTH[texts["disabled"].lower()] if "disabled" in texts else None,
+        attributes=values,
     )

@@ -84,7 +84,7 @@ def _answer(subscription: str, publication: GivenPublication, config_path: str |
     from actors.commands.choosing import chosen_config
 
     limits = chosen_config(config_path, surely=False).client_limits
-    named = re.fullmatch(r"(.+)/([0-9]{1,7})", subscription, re.DOTALL)
+    named = re.fullmatch(r"(.+)/([0-9]{1,7})", subscription, re.DOTALL)  # CLIENT_ID/NUMBER
     by_id = re.fullmatch(r"[0-9]{1,19}", subscription)
     if context and (named or by_id):
         raise NoAnswer("--context is for the text of a filter; an open subscription has the context of its client")

@@ -31,15 +31,9 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 FIRST_VIEW = "?limit=50"
-"""The query string with which the map opens. It sets a pollution limit of 50 µg/m³.
-
-That is low enough for the demo's readings to exceed it at rush hour.
-"""
+"""The query string with which the map opens: a limit of 50 µg/m³, which the demo's readings exceed at rush hour."""
 VALID_S = 26
-"""How many seconds the broker retains each demo reading.
-
-The demo plays one hour of readings per second, so this covers the 24 hours that the map shows.
-"""
+"""How long the broker retains each reading. At one hour per second, this covers the 24 hours that the map shows."""
 GROWS_AFTER_S = 10.0
 
 

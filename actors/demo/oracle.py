@@ -79,18 +79,16 @@ class Oracle:
                 pipe.close()
 
     def result(self) -> bytes:
-        """Block until the subprocesses finish, and return the expected deliveries.
-
-        The result has one byte per publication, in which bit k is set if filter k matches.
+        """Block until the subprocesses finish, and return their `expected_bits` in the order of the publications.
 
         Raises:
             RuntimeError: A process failed. The message includes its stderr.
         """
         shares = []
         for process in self._processes:
-            bits, words = process.communicate()
+            bits, stderr = process.communicate()
             if process.returncode != 0:
-                last = words.decode(errors="replace").strip()
+                last = stderr.decode(errors="replace").strip()
                 raise RuntimeError(f"the oracle ended with exit code {process.returncode}: {last}")
             shares.append(bits)
         together = bytearray(sum(map(len, shares)))

@@ -101,7 +101,7 @@ class Pace:
     """How long to watch for unexpected deliveries once all expected ones have arrived."""
     settle_s: float = 15.0
     """How long to wait without any delivery before giving up on the missing ones."""
-    watch_s: float = 2.0
+    watch_s: float = 2.0  # the interval between checks for lost processes
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,14 +138,14 @@ async def demo(
     source = Source(data, READINGS, limit)
     readings = source.open()  # fail on a wrong path before anything starts
     interests: tuple[DemoSubscriber, ...] = CITY if data is None else MADRID
-    is_own = config is None
+    has_default_config = config is None
     if config is None:
         config = demo_city.with_page(demo_config(), data)
         config = demo_city.with_history(config) if stay else config
         if running_at(config.directory) is None:
             demo_city.delete_earlier_readings(config)
     config = without_login(config, show)
-    if not is_own:
+    if not has_default_config:
         config = apart_from_stored_data(config, show)
     if report is not None:
         interests = (*interests, ARCHIVE)
@@ -179,7 +179,7 @@ async def demo(
 
             live = _live_line if sys.stderr.isatty() else _live_log
             growth = Growth(broker.admin, config.layers.matchers, lambda: _share(readings, limit), show_between)
-            splits = is_own and usable_cores()[0] >= 2  # with one core, a cluster does not split
+            splits = has_default_config and usable_cores()[0] >= 2  # with one core, a cluster does not split
             shrinks = report is not None
             right = await play(
                 broker.endpoints,
@@ -337,7 +337,7 @@ async def play(
                 slow_s = await _publish_slowly(publisher, feed, changing, refused.append)
                 await publish_all(publisher, feed, "matched", refused.append)
                 seconds = time.perf_counter() - start
-                helpers.pop().cancel()
+                helpers.pop().cancel()  # the progress line
                 live("")
                 if slow_s >= SLOW_S:
                     show(f"the publisher slowed down for {slow_s:.1f} s, so that the readings outlasted the changes")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from array import array
+from collections import Counter
 from dataclasses import dataclass, field
 
 from cluster.readings.source import Publication
@@ -24,7 +25,7 @@ class SubscriberCounts:
     out_of_order: int = 0
     foreign: int = 0
     """Notifications with an unknown publisher or sequence number."""
-    altered: int = 0
+    altered: int = 0  # sampled notifications whose attributes differ from the published ones
     last_sequence: int = 0
 
 
@@ -32,9 +33,9 @@ class SubscriberCounts:
 class DeliveryComparison:
     """One subscriber's actual deliveries compared with the expected ones."""
 
-    matched: int
-    missing: int
-    surplus: int
+    matched: int  # expected
+    missing: int  # expected, but not delivered
+    surplus: int  # delivered, but not expected
 
 
 class DeliveryTally:
@@ -52,7 +53,7 @@ class DeliveryTally:
         self.delays_s = array("d")
         self._sent_at = array("d")
         self._sample = sample
-        self._kept: dict[int, Publication] = {}
+        self._kept: dict[int, Publication] = {}  # the sampled publications, by sequence - 1
 
     @property
     def published(self) -> int:
@@ -125,21 +126,14 @@ class DeliveryTally:
 
     def delay_s(self, share: float) -> float | None:
         """Return the latency quantile for `share` (0 to 1) in seconds, or None if nothing was delivered."""
-        ordered = self._ordered_delays()
+        ordered = sorted(self.delays_s)
         return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else None
-
-    def _ordered_delays(self) -> list[float]:
-        return sorted(self.delays_s)
 
 
 def _pairs(expected: bytes, delivered: bytearray) -> dict[tuple[int, int], int]:
     """Count each distinct pair of (expected, delivered) bytes, padding the shorter sequence with zeros."""
-    counts: dict[tuple[int, int], int] = {}
     length = max(len(expected), len(delivered))
-    pairs = zip(expected.ljust(length, b"\0"), delivered.ljust(length, b"\0"), strict=True)
-    for pair in pairs:
-        counts[pair] = counts.get(pair, 0) + 1
-    return counts
+    return Counter(zip(expected.ljust(length, b"\0"), delivered.ljust(length, b"\0"), strict=True))
 
 
 @dataclass(slots=True)

@@ -119,7 +119,7 @@ class SingleProcessBroker:
         await users.begin(self.admin, USERS_S)
         while not self._is_serving():
             if self._failure.done():
-                await self.serve_forever()
+                await self.serve_forever()  # raises the coordinator's failure
             if self.supervisor.failure:
                 raise KittiwakeError(f"a role did not start: {self.supervisor.failure}")
             await asyncio.sleep(POLL_S)

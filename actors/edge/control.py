@@ -39,7 +39,7 @@ class NoUplink(KittiwakeError):
 class UplinkReport(msgspec.Struct, frozen=True):
     """The reply to the request `status`."""
 
-    name: str
+    name: str  # of the broker at which the readings originate
     destination: str
     up: UplinkStatus
     down: UplinkStatus | None

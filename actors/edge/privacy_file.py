@@ -59,7 +59,7 @@ class PrivacyFile:
         try:
             lines = read_lines(path)
             document = lines.value if isinstance(lines.value, dict) else {}
-            self._needs_section |= SECTION in document
+            self._needs_section |= SECTION in document  # once seen, a section that vanishes is an error
             if self._needs_section and document.get(SECTION) is None:  # perhaps the file is truncated
                 raise ConfigError(f"{path}: {SECTION} is missing or empty; `{SECTION}: {{}}` lets everything leave")
             self.settings = settings_from(document.get(SECTION, {}), PrivacySettings, str(path), lines, (SECTION,))
@@ -93,7 +93,7 @@ class PrivacyFile:
         while self._path is not None:
             await asyncio.sleep(POLL_S)
             if seen != (seen := stamp_of(self._path)) or seen == self._stamp:
-                continue
+                continue  # the file is still changing, or this version has been read
             former = repr(self.settings)  # repr, because 1 == True
             self._read(self._path)
             if repr(self.settings) != former and (privacy := self.compiled(compile_rules)) is not None:

@@ -51,7 +51,7 @@ class LocalUplink:
         path: The configuration file, which has the privacy rules.
 
     Attributes:
-        config: The configuration with which to start the broker. Its released conditions skip private readings.
+        config: The configuration with which to start the broker. Conditions whose results leave skip private readings.
 
     Raises:
         ConfigError: The prefix or the upstream's settings are invalid, or the cluster is detached.
@@ -60,6 +60,7 @@ class LocalUplink:
     def __init__(self, config: Config, settings: EdgeSettings, path: str | None) -> None:
         self.settings = replace(settings, prefix=topic_prefix(settings.prefix))
         self.rules = PrivacyFile(None if path is None else Path(path).absolute())
+        # Until a restart, these rules decide which readings enter the outbox.
         self._first_rules = self.rules.settings or PrivacySettings()
         self._gateway: Gateway | None = None
         self.config = config
@@ -69,7 +70,7 @@ class LocalUplink:
 
             if config.is_detached:
                 raise ConfigError("upstream: a cluster with store.url and ray.address forwards with `kittiwake link`")
-            Dialer.to(settings.upstream)
+            Dialer.to(settings.upstream)  # only to validate the settings
             config = replace(config, valid=replace(config.valid, forwarded=True))
             self.config = with_private_input_excluded(config, self._first_rules)
 
@@ -130,7 +131,8 @@ class LocalUplink:
         name = (await admin.status())["id"] if config.name == Config().name else config.name
         resolve = partial(local_connector, config, user=None if config.ray.address is None else INTERNAL_USER)
         secret = internal_secret(bytes.fromhex(run.secret))
-        compile_rules, readings = self.privacy_compiler(site_salt(config.directory)), self._first_rules.readings
+        compile_rules = self.privacy_compiler(site_salt(config.directory))
+        readings = self._first_rules.readings  # a filter, ALL or NONE
         generations = {one["name"]: one["generation"] for one in await admin.conditions()}
         running = {name: replace(one, generation=generations[name]) for name, one in definitions_of(config).items()}
         gateway = running_gateway(
@@ -151,9 +153,8 @@ class LocalUplink:
             up, down = self._gateway = await stack.enter_async_context(gateway)
 
             def status() -> UplinkReport:
-                return UplinkReport(
-                    name, upstream.url, up.status(), None if down is None else down.status(), self._problems()
-                )
+                down_status = None if down is None else down.status()
+                return UplinkReport(name, upstream.url, up.status(), down_status, self._problems())
 
             await stack.enter_async_context(serving_uplink(config.directory, up, status))
             stack.callback(asyncio.create_task(self.rules.follow(compile_rules, up.set_privacy, report)).cancel)

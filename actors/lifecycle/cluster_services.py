@@ -84,7 +84,7 @@ class ClusterServices:
         # With one thread, the call of a cancelled task cannot reopen the connection after `close`.
         self._thread = ThreadPoolExecutor(1, "services")
         self._users_digest: bytes | None = b""  # matches neither a document nor its absence
-        self._is_recorded = False
+        self._is_recorded = False  # whether the store has this coordinator's run record (`startup/run_record.py`)
         self._ray_query: asyncio.Future[dict[str, Any]] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._tasks: list[asyncio.Task[None]] = []

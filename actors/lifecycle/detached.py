@@ -89,10 +89,10 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
                 say(line)
         progress.step("waiting until the cluster serves")
         broker = await _wait_until_serving(config)
-        running = None if run is None else (await broker.status()).get("coordinator")
-        if running and running.get("release") != RELEASE:
+        coordinator = None if run is None else (await broker.status()).get("coordinator")
+        if coordinator and coordinator.get("release") != RELEASE:
             message = (
-                f"NOT UPGRADED: the cluster runs {running.get('release', 'an earlier release')}, not {RELEASE}. "
+                f"NOT UPGRADED: the cluster runs {coordinator.get('release', 'an earlier release')}, not {RELEASE}. "
                 "`kittiwake up --replace` upgrades it if ray.address names a second Ray cluster with this release"
             )
             if replace:
@@ -136,7 +136,7 @@ async def _start(
         await asyncio.to_thread(kill_actors)
         new_key(config)
         try:
-            await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
+            await start_cluster(ray, config, [], fresh, policy, users=None, progress=progress, awaited=[SINKS])
         except BaseException:
             await _discard_start(store)
             raise

@@ -114,7 +114,7 @@ def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
 
 
 def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> Plan:
-    """Compare a file with the fingerprints of the settings in effect. Blocking; raises KittiwakeError.
+    """Compare a file with `running`, the hash of each setting in effect. Blocking; raises KittiwakeError.
 
     Settings that need a restart are compared with the file as it was at the start, because options such as `--port`
     and the scaling policy override them.
@@ -126,7 +126,7 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
     # restart. `running` against `wanted` shows what differs from the cluster, and decides what is applied.
     if run.file is not None:
         former, written = run.file.fingerprints, _file_fingerprints(config, path)
-    else:
+    else:  # no launcher has recorded the file, so the cluster's settings stand in for it
         from actors.launch import with_policy
         from autoscaler.policy import ScalingPolicy
 
@@ -142,7 +142,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
     if (sinks := reloaded_sinks(cluster)) is not None:
         running = {key: value for key, value in running.items() if not key.startswith("sinks.")}
         running |= fingerprints({"sinks": msgspec.to_builtins(sinks)})
-    wanted, edited = fingerprints(msgspec.to_builtins(config)), differing(former, written)
+    wanted = fingerprints(msgspec.to_builtins(config))
+    edited = differing(former, written)
     has_uplink = run.file is not None and run.file.has_uplink
     has_other_listeners = any(key.startswith("mqtt.listeners") and not is_certificate(key) for key in edited)
 

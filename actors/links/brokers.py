@@ -34,16 +34,18 @@ def broker_of(settings: BrokerSettings) -> LinkedBroker:
     scheme += "//"
     if scheme not in (SCHEME, TLS_SCHEME, *MQTT_SCHEMES):
         raise ConfigError(f"an address begins with {', '.join((SCHEME, TLS_SCHEME, *MQTT_SCHEMES))}, not with {scheme}")
-    same, port = MQTT_SCHEMES.get(scheme, (scheme, None))
+    cluster_scheme, mqtt_port = MQTT_SCHEMES.get(scheme, (scheme, None))
     parts = hosts.removesuffix("/").split(",")
-    url = same + ",".join(one if port is None or ":" in one.rpartition("]")[2] else f"{one}:{port}" for one in parts)
+    if mqtt_port is not None:  # add the default port; the colons of an IPv6 address are inside brackets
+        parts = [part if ":" in part.rpartition("]")[2] else f"{part}:{mqtt_port}" for part in parts]
+    url = cluster_scheme + ",".join(parts)  # the Dialer accepts only a cluster's schemes
     try:
         dialer = Dialer.to(replace(settings, url=url))
     except ConfigError as error:
-        text = str(error) if port is None else str(error).replace(SCHEME, "mqtt://").replace(TLS_SCHEME, "mqtts://")
-        raise ConfigError(text) from error
+        mqtt_text = str(error).replace(SCHEME, "mqtt://").replace(TLS_SCHEME, "mqtts://")
+        raise ConfigError(str(error) if mqtt_port is None else mqtt_text) from error
     dialer.name = given
-    return LinkedBroker(dialer, join_address(*parse_url(url)[0]), port is not None)
+    return LinkedBroker(dialer, join_address(*parse_url(url)[0]), mqtt_port is not None)
 
 
 async def cluster_id(dialer: Dialer) -> str:

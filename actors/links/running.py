@@ -90,13 +90,13 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
     """
     source, destination = broker_of(settings.source), broker_of(settings.destination)
     settings.options.check(from_mqtt=source.is_mqtt, to_mqtt=destination.is_mqtt)
-    own, other = (destination, source) if source.is_mqtt else (source, destination)
+    own_cluster, other = (destination, source) if source.is_mqtt else (source, destination)
     rules = PrivacyFile(settings.rules, needs_section=True)
     if rules.error:
         raise ConfigError(rules.error)
-    link = Link(await cluster_id(own.dialer), settings.name or other.name, settings.options)
+    link = Link(await cluster_id(own_cluster.dialer), settings.name or other.name, settings.options)
     payloads = settings.payloads or PayloadReader()
-    from_mqtt = partial(link.from_mqtt, payloads, time.time_ns() // 1000 - uptime_us())
+    from_mqtt = partial(link.from_mqtt, payloads, time.time_ns() // 1000 - uptime_us())  # the Unix time at uptime 0
     forward = from_mqtt() if source.is_mqtt else link.to_mqtt() if destination.is_mqtt else link.to_cluster()
     folder = f"{link.cluster}-{'from' if source.is_mqtt else 'to'}-{re.sub(r'[^A-Za-z0-9.-]+', '-', link.name)}"
     directory = settings.directory or links_directory() / folder
@@ -108,21 +108,22 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
     async with contextlib.AsyncExitStack() as stack:
 
         async def start(
-            file: str, one: Direction, ends: tuple[LinkedBroker, LinkedBroker], privacy: PrivacyRules | None
+            file: str, direction: Direction, ends: tuple[LinkedBroker, LinkedBroker], privacy: PrivacyRules | None
         ) -> RunningUplink:
             uplink = running_uplink(
                 directory / file,
-                replace(settings.outbox, send="all" if one.sends_all else "wanted"),
-                one.route,
-                source=one.source,
+                replace(settings.outbox, send="all" if direction.sends_all else "wanted"),
+                direction.route,
+                source=direction.source,
                 source_dialer=ends[0].dialer,
-                destination=one.destination,
+                destination=direction.destination,
                 destination_dialer=ends[1].dialer,
                 privacy=privacy,
             )
             return await stack.enter_async_context(uplink)
 
-        up, back = await start(OUTBOX_FILE, forward, (source, destination), rules.compiled(compile_rules)), None
+        up = await start(OUTBOX_FILE, forward, (source, destination), rules.compiled(compile_rules))
+        back = None
         if settings.options.back_topics:
             reverse = link.to_mqtt(is_back=True) if source.is_mqtt else from_mqtt(is_back=True)
             back = await start(INBOX_FILE, reverse, (destination, source), NoPrivacyRules())

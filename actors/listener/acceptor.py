@@ -22,7 +22,8 @@ ACCEPTS_MAX = 512
 """The most connections accepted per iteration, which takes about 20 ms."""
 PER_TURN = 8
 """Connections admitted per iteration. With one, each login needs its own disk sync, and a busy broker admits few."""
-REST_S, PAUSE_S = 1.0, 0.01
+REST_S = 1.0  # the longest pause that `rest` can build up
+PAUSE_S = 0.01  # the wait before the next attempt, if there is no capacity
 FLOOD_S = 0.05
 """Pauses that add up to this indicate a flood of failing connections."""
 SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
@@ -91,8 +92,8 @@ class Acceptor:
         self.is_open = False
         self.capacity: Callable[[], int] = lambda: PER_TURN
         """Returns how many connections may be accepted now."""
-        self.rests_until = self._flooded_until = 0.0
-        self._waiting: asyncio.TimerHandle | None = None
+        self.rests_until = self._flooded_until = 0.0  # times of the event loop
+        self._waiting: asyncio.TimerHandle | None = None  # the timer that ends the current pause
         self.connecting: set[asyncio.Task[object]] = set()
 
     async def bind(self, host: str, port: int, *, listen: bool = False) -> tuple[str, int]:
@@ -105,10 +106,10 @@ class Acceptor:
         Raises:
             OSError: The port cannot be bound.
         """
-        found = await asyncio.to_thread(addresses_of, host, port)
+        addresses = await asyncio.to_thread(addresses_of, host, port)
         with naming_port(host, port, self.close):
-            for one in found:
-                self._sockets.append(listener := bound_socket(one, port))
+            for address in addresses:
+                self._sockets.append(listener := bound_socket(address, port))
                 if listen:
                     listener.listen(BACKLOG)
                 port = listener.getsockname()[1]

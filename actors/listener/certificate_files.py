@@ -26,10 +26,11 @@ would look like a client without ALPN.
 
 _ALTERNATIVE_NAMES = bytes.fromhex("551d11")
 """The object identifier of the extension subjectAltName."""
+_VERSION, _EXTENSIONS, _UTC_TIME, _DNS_NAME, _IP_ADDRESS = 0xA0, 0xA3, 0x17, 0x82, 0x87  # DER tags (RFC 5280)
 
 log = logging.getLogger("kittiwake")
 
-Stamps = tuple[tuple[int, int, int], ...]
+Stamps = tuple[tuple[int, int, int], ...]  # each file's modification time, size and inode; zeros if it is missing
 
 
 class TlsOptions(NamedTuple):
@@ -68,9 +69,7 @@ class CertificateFiles:
         self._warn()
 
     def refresh(self) -> None:
-        """Reload the files if they have changed. If the new files are unusable, log once and keep the old
-        certificate.
-        """
+        """Reload the files if they have changed. If they are unusable, log once and keep the old certificate."""
         self._files = self._configured() or self._files
         stamps = self._read_stamps()
         if stamps == self._stamps:
@@ -190,22 +189,22 @@ def _end(certificate: bytes) -> float:
     The DER is parsed by hand, because importing `cryptography` costs 20 MB per process. OpenSSL has already validated
     it.
     """
-    fields = [field for tag, field in _fields(certificate) if tag != 0xA0]  # skip the optional version field
+    fields = [field for tag, field in _fields(certificate) if tag != _VERSION]  # the version is optional
     _, (tag, until) = _elements(fields[3])  # the validity follows the serial number, algorithm and issuer
-    form = "%y%m%d%H%M%SZ" if tag == 0x17 else "%Y%m%d%H%M%SZ"
+    form = "%y%m%d%H%M%SZ" if tag == _UTC_TIME else "%Y%m%d%H%M%SZ"
     return datetime.strptime(until.decode("ascii"), form).replace(tzinfo=UTC).timestamp()
 
 
 def hosts_of(certificate: bytes) -> list[str]:
     """Return the DNS names and IP addresses of a certificate that OpenSSL has accepted."""
     for tag, field in _fields(certificate):
-        for _, extension in _elements(_elements(field)[0][1]) if tag == 0xA3 else []:
+        for _, extension in _elements(_elements(field)[0][1]) if tag == _EXTENSIONS else []:
             (_, identifier), *_, (_, value) = _elements(extension)
             if identifier == _ALTERNATIVE_NAMES:
                 return [
-                    name.decode("ascii", "replace") if kind == 0x82 else str(ipaddress.ip_address(name))
+                    name.decode("ascii", "replace") if kind == _DNS_NAME else str(ipaddress.ip_address(name))
                     for kind, name in _elements(_elements(value)[0][1])
-                    if kind in (0x82, 0x87)  # dNSName, iPAddress
+                    if kind in (_DNS_NAME, _IP_ADDRESS)
                 ]
     return []
 

@@ -17,10 +17,7 @@ from cluster.wire.proxy_header import ProxyHeader
 READ_BYTES = 64 << 10
 """Maximum size of one read. It holds 3,000 of the smallest frames, which take 2 ms to parse."""
 UNREAD_BYTES = 256 << 10
-"""Write buffer size at which a client is reported as a slow consumer.
-
-Bytes in the kernel's buffer do not count.
-"""
+"""Write buffer size at which a client is reported as a slow consumer. Bytes in the kernel's buffer do not count."""
 CLIENT_BUFFER_BYTES = 8 << 20
 """Write buffer size at which the connection is aborted.
 
@@ -46,7 +43,7 @@ class SocketOwner(Protocol):
         """Process bytes read from the client."""
 
     def passable(self, client: ClientSocket) -> None:
-        """Report a connection that has no WebSocket."""
+        """Report a connection without a WebSocket, whose socket may therefore move to another connection point."""
 
     def full(self, client: ClientSocket, full: bool) -> None:
         """Report that the client's write buffer became full, or has drained."""
@@ -62,7 +59,7 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """One client's connection. All connections share one read buffer, because each read is copied before the next."""
 
     PROTOCOL = ""
-    """The name of the client's protocol, which is reported to the state machine when the client connects."""
+    """The name of the client's protocol, or "" for the SDK's. The state machine gets it when the client connects."""
     listener = ""
     """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
     is_pinned = False
@@ -79,8 +76,8 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def __init__(self, owner: SocketOwner) -> None:
         self._owner = owner
         self._transport: asyncio.Transport | None = None
-        self._linger: asyncio.TimerHandle | None = None
-        self.number = 0
+        self._linger: asyncio.TimerHandle | None = None  # set by `close`, after which input is discarded
+        self.number = 0  # the connection's number, which the owner assigns
 
     @property
     def address(self) -> str:
@@ -136,10 +133,7 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
             transport.abort()
 
     def pollable_descriptor(self) -> int | None:
-        """Return the socket's file descriptor if it can be polled and read directly, otherwise None.
-
-        Such reads bypass this class.
-        """
+        """Return the socket's file descriptor if it can be polled and read without this class, otherwise None."""
         return None
 
     def connection_made(self, transport: Any) -> None:

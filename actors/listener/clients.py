@@ -1,6 +1,8 @@
 """The client connections of a connection point.
 
 Socket events are passed to the state machine. Its output is buffered and written once per event loop iteration.
+A new socket goes from its port's Acceptor to a Lobby, where it queues, and then through `_admit` and `_attach` to the
+event loop. Its reads go through Gathering, which batches them.
 """
 
 from __future__ import annotations
@@ -72,11 +74,11 @@ class Clients:
         self._address = address
         self._files = files
         self._loop = asyncio.get_running_loop()
-        self.acceptor: Acceptor | None = None
-        self._acceptors: list[Acceptor] = []
+        self.acceptor: Acceptor | None = None  # that of the SDK port that was bound last
+        self._acceptors: list[Acceptor] = []  # those of all ports; empty after `close`
         self._lobbies: list[Lobby] = []
         self.descriptors_max: Callable[[], int] = lambda: 0
-        """The lobbies are filled only while all client sockets together are fewer."""
+        """Returns the number of file descriptors for all client sockets, up to which the lobbies are filled."""
         self.waiting_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of `client_limits.waiting_clients`. Set it before binding a port."""
         self.tick_if_overdue: Callable[[], None] = lambda: None
@@ -85,7 +87,7 @@ class Clients:
         self._all_handshakes: list[Handshakes] = []
         self.sockets: dict[int, ClientSocket] = {}
         self.read_buffer = memoryview(bytearray(READ_BYTES))
-        self._out: dict[int, list[bytes]] = {}
+        self._out: dict[int, list[bytes]] = {}  # the output that waits for `flush`, by connection
         self._closed: deque[ClientSocket] = deque()
         """Closed connections not yet reported to the state machine."""
         self._is_reporting_closed = False
@@ -94,7 +96,7 @@ class Clients:
         self._siblings: Siblings | None = None
         """The connection points that share the ports; None if each has its own."""
         self._readiness: Readiness | None = None
-        self.moving: MovingSockets | None = None
+        self.moving: MovingSockets | None = None  # None unless the ports are shared
         self._ports: dict[tuple[str, str], tuple[Callable[[], ClientSocket], Handshakes | None]] = {}
         """How to serve a socket, by `ClientSocket.port`."""
         self._queues_early = True
@@ -164,7 +166,8 @@ class Clients:
         self, make: Callable[[], ClientSocket], handshakes: Handshakes | None, is_own: bool, name: str = ""
     ) -> Acceptor:
         siblings = None if is_own else self._siblings
-        self._ports[port := make().port] = make, handshakes
+        port = make().port
+        self._ports[port] = make, handshakes
 
         async def enter(accepted: socket.socket) -> None:
             header = None

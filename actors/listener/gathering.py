@@ -10,6 +10,7 @@ next message as soon as it gets a reply. One PUBACK after a delayed read waits t
 
 The sockets of clients with sporadic reads are read only once per batch, where possible (`polling.py`).
 
+A *turn* is one iteration of the event loop, and a *round* is the time in which one batch collects reads.
 In an overloaded process all small reads wait their turn here. A turn that served every socket could take seconds, and
 the moves that relieve the process need a dozen turns.
 """
@@ -59,32 +60,27 @@ class Gathering:
         self._dispatch = dispatch
         self.wait_ms = 0
         """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
-        self._waiting: dict[int, ClientBytes] = {}
+        self._waiting: dict[int, ClientBytes] = {}  # the delayed reads by connection, oldest first
         self._heard_us: dict[int, int] = {}
         """Time of each connection's last read."""
         self._was_sporadic: set[int] = set()
         """The connections whose last read was sporadic and delayed."""
         self._timer: asyncio.Handle | None = None
-        self._count = self._counted_from_us = 0
-        self._is_busy = self._is_due = False
+        self._count = self._counted_from_us = 0  # the sporadic reads in the current window, and its start
+        self._is_busy = False  # whether sporadic reads are frequent enough to be batched
+        self._is_due = False  # whether the batch is being dispatched, or will be in the next turn
         self.turn_us = 1 << 62
         """TURN_US, or by default no limit."""
         self.turn_began_us = 0
         """The time of the first read since the output was last flushed, or 0."""
-        self._is_behind = False
-        self._turn_reads = TURN_READS
+        self._is_behind = False  # whether the process is overloaded, so that all small reads wait
+        self._turn_reads = TURN_READS  # the reads that fit into `turn_us`, as `_fit_turn` estimates
         self._polled: polling.PolledSockets | None = None
         self._round_ms = 0.0
-        """How long the current batch collects reads.
-
-        It is shorter than `wait_ms` if polling finds too many reads.
-        """
+        """How long the current batch collects reads: less than `wait_ms` if polling finds too many."""
 
     def take(self, read: ClientBytes) -> bool:
-        """Handle bytes read from a client, and return whether they were held back for the next batch.
-
-        Otherwise they are passed to the state machine immediately.
-        """
+        """Hold a client's bytes back for the next batch and return True, or dispatch them now and return False."""
         connection, data, now_us = read
         silent_us = now_us - self._heard_us.get(connection, now_us)
         self._heard_us[connection] = now_us
@@ -179,10 +175,10 @@ class Gathering:
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (self._polled and count == TURN_READS):
             self._dispatch_soon()
-        elif self._polled and reads:
+        elif self._polled and reads:  # size the next round for a full batch at this rate, from 1 ms to `wait_ms`
             self._start_round(max(min(self._round_ms * READS_PER_MS / count, 1) * self.wait_ms, 1))
         elif self._polled is not None:
-            self._polled.watch(True)
+            self._polled.watch(True)  # no round follows, so the event loop must report the next read
 
     def _fit_turn(self, count: int, took_us: int) -> None:
         if took_us > self.turn_us:

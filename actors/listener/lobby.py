@@ -23,15 +23,15 @@ from actors.listener.acceptor import ACCEPTS_MAX, PAUSE_S, PER_TURN, Acceptor
 from actors.listener.handshakes import MAX_PENDING, Handshakes
 from actors.listener.socket_passing import PassedSocket
 
-BATCH_MAX, BATCH_DIVISOR = 64, 128
+BATCH_MAX, BATCH_DIVISOR = 64, 128  # a turn handles 1/128 of the queue, up to 64 connections
 CROWDED = 0.5
 """The used fraction of `client_limits.waiting_clients`, or of the TLS handshakes, from which admission slows down."""
 SILENT_S = 10.0
 """How long a socket waits aside for its first byte."""
 STALE_S = 1.0
 """The wait after which a client may have given up. Earlier, closing without a login counts as a failure."""
-_ENDED = getattr(select, "POLLRDHUP", 0) | select.POLLHUP
-_CONNECT = 0x10
+_ENDED = getattr(select, "POLLRDHUP", 0) | select.POLLHUP  # the poll events of a peer that has closed
+_CONNECT = 0x10  # the first byte of MQTT's CONNECT
 
 
 def batch_size(queued: int, least: int) -> int:
@@ -41,8 +41,8 @@ def batch_size(queued: int, least: int) -> int:
 
 class Queued(NamedTuple):
     accepted: socket.socket
-    passed: PassedSocket
-    since_s: float
+    passed: PassedSocket  # its port and PROXY header
+    since_s: float  # when it entered the lobby, by the event loop's clock
 
 
 class Lobby:
@@ -68,6 +68,7 @@ class Lobby:
         self._acceptor, self._handshakes = acceptor, handshakes
         self._admit, self._drop, self._waiting_fill, self._free = admit, drop, waiting_fill, free
         self._queue: deque[Queued] = deque()
+        # The sockets that wait aside for their first byte, oldest first, each with its timeout.
         self._silent: OrderedDict[socket.socket, tuple[Queued, asyncio.TimerHandle]] = OrderedDict()
         self._next_turn: asyncio.Handle | None = None
         self._batch = PER_TURN
@@ -99,13 +100,13 @@ class Lobby:
         if self._handshakes is not None:
             is_blocked |= self._handshakes.is_behind
             fill = max(fill, self._handshakes.descriptors / MAX_PENDING)
-        left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else self._batch
+        admissions_left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else self._batch
         for _ in range(0 if is_blocked else min(len(self._queue), ACCEPTS_MAX)):
             takes_newest = self._handshakes is not None and now_s - self._queue[0].since_s >= STALE_S
             accepted, passed, since_s = queued = self._queue.pop() if takes_newest else self._queue.popleft()
             poll = select.poll()
             poll.register(accepted, select.POLLIN | _ENDED)
-            events = sum(mask for _, mask in poll.poll(0))
+            events = sum(mask for _, mask in poll.poll(0))  # 0 if the client is connected, but has sent nothing
             if events & _ENDED and now_s - since_s >= STALE_S and not self._may_have_published(queued):
                 self._drop(queued, "the client has left while it waited behind other new connections")
             elif not events and fill >= CROWDED and now_s - since_s < SILENT_S:
@@ -115,7 +116,7 @@ class Lobby:
                 self._drop(queued, f"it was silent for {SILENT_S:g} s, and too many logins are incomplete")
             else:
                 self._acceptor.start(partial(self._admit, accepted, passed))
-                if not (left := left - 1):
+                if not (admissions_left := admissions_left - 1):
                     break
         pause_s = PAUSE_S if is_blocked or fill >= CROWDED else 0
         self._next_turn = self._loop.call_later(pause_s, self._turn) if self._queue else None

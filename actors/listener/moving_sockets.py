@@ -1,4 +1,8 @@
-"""Takes a moving client's socket out of one event loop, and puts it into that of another connection point."""
+"""Takes a moving client's socket out of one event loop, and puts it into that of another connection point.
+
+A socket that cannot be passed returns to this event loop. A TLS connection cannot move, so its client is disconnected,
+and the next connection from its address is *diverted*: passed on before its handshake.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ class MovingSockets:
         self._attach = attach
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._leaving: dict[int, PassedSocket] = {}
+        self._leaving: dict[int, PassedSocket] = {}  # by connection, until the socket's output has been written
         self.is_serving = asyncio.Event()
         """Sockets wait for this. Until the users are known, a login would be granted every permission."""
         self._diverted: dict[str, tuple[float, list[int]]] = {}
@@ -74,7 +78,7 @@ class MovingSockets:
         while client.has_unwritten and self._loop.time() < until_s:
             await asyncio.sleep(RETRY_S)
         del self._leaving[client.number]
-        passed.has_returned = client.has_unwritten
+        passed.has_returned = client.has_unwritten  # the client has not read its output in time
         try:
             taken = client.detach()
         except OSError as error:
@@ -106,7 +110,8 @@ class MovingSockets:
 
     async def diverts(self, accepted: socket.socket, passed: PassedSocket) -> bool:
         """Pass a new MQTT connection on before its TLS handshake, if that is wanted. Return whether it has left."""
-        if not self._diverted or passed.is_pinned or not passed.port[0]:
+        protocol, _ = passed.port  # "" for the SDK
+        if not self._diverted or passed.is_pinned or not protocol:
             return False
         until_s, slots = self._diverted.get(passed.proxied.source or accepted.getpeername()[0], (0, []))
         if not slots or self._loop.time() >= until_s:

@@ -13,10 +13,7 @@ from cluster.config import Config, MqttListener, TlsFiles
 
 
 class ListenerSocket(MqttSocket):
-    """An MQTT connection on one of the additional ports in `mqtt.listeners`.
-
-    It records the listener's name, and applies its `client_certificates` setting.
-    """
+    """An MQTT connection that records its listener's name, and applies the listener's `client_certificates` setting."""
 
     def __init__(self, owner: SocketOwner, rules: WebRules, settings: MqttListener) -> None:
         super().__init__(owner, rules)
@@ -39,13 +36,10 @@ async def bind_listeners(
     Args:
         tls_of: Returns the TLS files that are now configured for a key of `Config.ports`.
     """
-    for key, one in config.mqtt_listeners.items():
-        files = (
-            None
-            if one.tls is None
-            else CertificateFiles(one.tls, f"{key}.tls", TlsOptions.of(one), partial(tls_of, key))
-        )
-        port = config.client_port.port_of(one.port, slot)
-        await clients.bind_listener(
-            one.host, port, partial(ListenerSocket, clients, rules, one), files, is_own=slot > 0
-        )
+    for key, listener in config.mqtt_listeners.items():
+        files = None
+        if listener.tls is not None:
+            files = CertificateFiles(listener.tls, f"{key}.tls", TlsOptions.of(listener), partial(tls_of, key))
+        port = config.client_port.port_of(listener.port, slot)
+        make_socket = partial(ListenerSocket, clients, rules, listener)
+        await clients.bind_listener(listener.host, port, make_socket, files, is_own=slot > 0)

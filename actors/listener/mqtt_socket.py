@@ -39,9 +39,9 @@ class MqttSocket(ClientSocket):
         super().__init__(owner)
         self._rules = rules
         self._web: WebSocket | None = None
-        self._has_begun = False
-        self._is_paused = False
-        self._turn = Turn()
+        self._has_begun = False  # whether the first byte has been seen, here or before the socket moved
+        self._is_paused = False  # by the owner, as opposed to the short rest in `buffer_updated`
+        self._turn = Turn()  # limits this client's time in one iteration of the event loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._has_begun = self.passed is not None and bool(self.passed.state)
@@ -85,7 +85,7 @@ class MqttSocket(ClientSocket):
                 self.close()
             else:
                 self._owner.passable(self)
-        if self._linger is not None:
+        if self._linger is not None:  # the connection is closing
             return
         data = self._owner.read_buffer[:nbytes].tobytes()
         if self._web is None:

@@ -94,7 +94,7 @@ class PolledSockets:
 
     def read_ended(self) -> list[int]:
         """Read the sockets that their clients have closed, release them, and return their connection numbers."""
-        ended = [one for one in self._epoll.poll(0, self._poll_reads) if one[1] != select.EPOLLIN]
+        ended = [(fd, events) for fd, events in self._epoll.poll(0, self._poll_reads) if events != select.EPOLLIN]
         numbers = [self._numbers[descriptor] for descriptor, _ in ended]
         self._read(ended)
         for number in numbers:

@@ -46,8 +46,8 @@ class Readiness:
         self._proxies = Proxies(proxies, partial(call_in_loop, refused))
         self._address = ""
         self._state = STARTING
-        self._announcement: socket.socket | None = None
-        self._expecting: list[socket.socket] = []
+        self._announcement: socket.socket | None = None  # shows `_state` to the others while it is open (`siblings.py`)
+        self._expecting: list[socket.socket] = []  # the announcements of EXPECTING, oldest first
         self._thread: threading.Thread | None = None
         self._closed: Future[None] = Future()
         self._pending: dict[asyncio.Timeout, None] = {}

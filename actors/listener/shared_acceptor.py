@@ -31,9 +31,9 @@ class SharedAcceptor(Acceptor):
         super().__init__(asyncio.Protocol, connect=connect)
         self._siblings = siblings
         self._name = name
-        self._found: list[tuple[Any, ...]] = []
+        self._addresses: list[tuple[Any, ...]] = []
         self._port = 0
-        self._held: list[socket.socket] = []
+        self._held: list[socket.socket] = []  # the sockets that hold the port, followed by the announcement
 
     async def bind(self, host: str, port: int, *, listen: bool = False) -> tuple[str, int]:
         """Reserve the port on all addresses of the host, and return the first address.
@@ -43,19 +43,19 @@ class SharedAcceptor(Acceptor):
         Raises:
             OSError: The port cannot be bound, for example because another program or cluster uses it.
         """
-        self._found = await asyncio.to_thread(addresses_of, host, port)
+        self._addresses = await asyncio.to_thread(addresses_of, host, port)
         fact = f"{host} port {self._name or port}"
         with naming_port(host, port, self.close):
             async with port_lock(port):
                 announced = self._siblings.number_of(fact)
-                if announced is None:
-                    for found in self._found:
-                        with bound_socket(found, port) as probe:
+                if announced is None:  # no sibling holds the port, so it must be free
+                    for address in self._addresses:
+                        with bound_socket(address, port) as probe:
                             probe.listen(1)  # several sockets may bind to a port, only one may listen
                             port = probe.getsockname()[1]
                 self._port = port = announced or port
-                for found in self._found:
-                    self._held.append(holder := bound_socket(found, port, is_shared=True))
+                for address in self._addresses:
+                    self._held.append(holder := bound_socket(address, port, is_shared=True))
                     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could listen beside it
                 self._held.append(self._siblings.announce(fact, port))
                 if listen and announced is None:
@@ -70,8 +70,8 @@ class SharedAcceptor(Acceptor):
         super().open()
 
     def _listen(self) -> None:
-        for found in self._found:
-            self._sockets.append(listener := bound_socket(found, self._port, is_shared=True))
+        for address in self._addresses:
+            self._sockets.append(listener := bound_socket(address, self._port, is_shared=True))
             listener.listen(BACKLOG)
 
     def suspend(self) -> None:

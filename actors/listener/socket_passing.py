@@ -25,7 +25,7 @@ log = logging.getLogger("kittiwake")
 WAIT_LIMIT_S, RETRY_S = 10.0, 0.02
 """How long a socket waits for its client to read, or for the other process, and how often it looks."""
 PER_TURN = 64
-_CREDENTIALS = struct.Struct("iII")
+_CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 class PassedSocket(msgspec.Struct, array_like=True):
@@ -34,9 +34,9 @@ class PassedSocket(msgspec.Struct, array_like=True):
     port: tuple[str, str]
     """The protocol and the listener that accepted it."""
     proxied: ProxyHeader
-    is_pinned: bool = False
-    state: bytes = b""
-    unread: bytes = b""
+    is_pinned: bool = False  # whether the client came through a port that the connection points do not share
+    state: bytes = b""  # the state machine's encoded state of the client; empty for a new connection
+    unread: bytes = b""  # bytes that were read from the socket, but not processed
     has_returned: bool = False
     """Whether passing has failed, so that the sender keeps the socket."""
 
@@ -50,11 +50,11 @@ class SocketPassing:
         self._siblings = siblings
         self._adopt = adopt
         self._loop = asyncio.get_running_loop()
-        self._outgoing: dict[int, socket.socket] = {}
+        self._outgoing: dict[int, socket.socket] = {}  # the connections to the other connection points, by slot
         self._listener = siblings.announce(f"slot {slot}", incarnation)
         self._listener.listen()
         self._listener.setblocking(False)
-        self._read = {self._listener}
+        self._read = {self._listener}  # the sockets that the event loop watches
         self._loop.add_reader(self._listener, self._accept)
 
     async def send(self, slot: int, client: socket.socket, passed: PassedSocket) -> None:
@@ -100,7 +100,7 @@ class SocketPassing:
     def _receive(self, other: socket.socket) -> None:
         for _ in range(PER_TURN):
             try:
-                signature, descriptors, _, _ = socket.recv_fds(other, 64, 2)
+                signature, descriptors, _, _ = socket.recv_fds(other, bufsize=64, maxfds=2)
             except BlockingIOError:
                 return
             except OSError:

@@ -39,10 +39,10 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._tls: ssl.SSLObject | None = None
         self._early = b""
         """Bytes received while a handshake step is queued or running."""
-        self._is_shaking = False
-        self._is_open = False
+        self._is_shaking = False  # whether a handshake step is queued or running
+        self._is_open = False  # whether the handshake is complete, and the ClientSocket has the connection
         self._is_paused = False
-        self._reason = "the client has left before the handshake"
+        self._reason = "the client has left before the handshake"  # what is reported if the connection ends now
 
     # Callbacks from the TCP transport ------------------------------------------------------------------------------
 

@@ -21,10 +21,7 @@ from cluster.helpers.loopback import is_loopback
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 FIRST_BYTES = 64 << 10
-"""Maximum size of a WebSocket message from a client that the broker has not replied to yet.
-
-A message is buffered until it is complete.
-"""
+"""Maximum size of a WebSocket message until the broker's first reply. A message is buffered until it is complete."""
 
 log = logging.getLogger("kittiwake.websocket")
 log.setLevel(logging.CRITICAL)  # the library logs every connection, and a traceback for each failed one
@@ -46,7 +43,7 @@ class WebSocket:
         self._message_bytes = message_bytes
         self._is_local = is_local
         self._frames = ServerProtocol(select_subprotocol=_subprotocol, max_size=FIRST_BYTES, logger=log)
-        self.is_over = False
+        self.is_over = False  # whether the caller must close the socket
         self._refusal = ""
 
     @property

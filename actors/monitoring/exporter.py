@@ -41,6 +41,7 @@ ANSWER_S = 5.0
 """Timeout for reading the values on the event loop, and for receiving a scraper's request."""
 AT_ONCE = 4
 """Maximum concurrent scrapes. Further requests get status 503."""
+_UNAVAILABLE = "503 Service Unavailable"
 
 Answer = TypeVar("Answer")
 
@@ -92,9 +93,9 @@ class Exporter:
         self._loop = asyncio.get_running_loop()
         self._series = series
         self._targets = targets
-        self._places = threading.BoundedSemaphore(AT_ONCE)
+        self._places = threading.BoundedSemaphore(AT_ONCE)  # one for each concurrent scrape
         registry = CollectorRegistry(auto_describe=False)
-        registry.register(_Families(self._taken))
+        registry.register(_Families(self._read_series))
         self._metrics_app = make_wsgi_app(registry)
         try:
             self._server = _Server((settings.host, port), _Handler)
@@ -109,7 +110,7 @@ class Exporter:
         named = host if everywhere else settings.host
         self.address = f"[{named}]:{bound}" if ":" in named else f"{named}:{bound}"
         """The advertised `host:port`."""
-        self._open, closing = socket.socketpair()
+        self._open, closing = socket.socketpair()  # closing `_open` wakes the server's thread, which then ends
         self._thread = threading.Thread(target=self._serve, args=(closing,), name="metrics", daemon=True)
         self._thread.start()
 
@@ -135,9 +136,7 @@ class Exporter:
         if environ["REQUEST_METHOD"] != "GET":
             return _respond(start_response, "405 Method Not Allowed", b"only GET is allowed\n", ("Allow", "GET"))
         if not self._places.acquire(blocking=False):
-            return _respond(
-                start_response, "503 Service Unavailable", b"too many concurrent scrapes\n", ("Retry-After", "1")
-            )
+            return _respond(start_response, _UNAVAILABLE, b"too many concurrent scrapes\n", ("Retry-After", "1"))
         try:
             match environ["PATH_INFO"]:
                 case "/metrics":
@@ -146,16 +145,14 @@ class Exporter:
                 case "/targets" if self._targets is not None:
                     document = self._on_loop(self._targets)
                     if document is None:
-                        return _respond(
-                            start_response, "503 Service Unavailable", b"not known yet\n", ("Retry-After", "1")
-                        )
+                        return _respond(start_response, _UNAVAILABLE, b"not known yet\n", ("Retry-After", "1"))
                     return _respond(start_response, "200 OK", document, content="application/json")
                 case _:
                     pages = "/metrics" if self._targets is None else "/metrics and /targets"
                     return _respond(start_response, "404 Not Found", f"there is {pages}\n".encode())
         except (concurrent.futures.TimeoutError, RuntimeError) as error:
             log.debug("metrics: no answer: %s", error)
-            return _respond(start_response, "503 Service Unavailable", b"the event loop is not responding\n")
+            return _respond(start_response, _UNAVAILABLE, b"the event loop is not responding\n")
         finally:
             self._places.release()
 
@@ -165,7 +162,7 @@ class Exporter:
         scheme, _, presented = authorization.partition(" ")
         return hmac.compare_digest(presented.strip().encode(), self._token) and scheme.lower() == "bearer"
 
-    def _taken(self) -> list[Series]:
+    def _read_series(self) -> list[Series]:
         return self._on_loop(lambda: list(self._series()))
 
     def _on_loop(self, function: Callable[[], Answer]) -> Answer:
@@ -182,8 +179,8 @@ class Exporter:
 
 
 class _Families(Collector):
-    def __init__(self, taken: Callable[[], list[Series]]) -> None:
-        self._taken = taken
+    def __init__(self, read_series: Callable[[], list[Series]]) -> None:
+        self._read_series = read_series
 
     def describe(self) -> Iterable[Family]:
         """Declare no metrics to the Prometheus registry in advance, because they depend on the kind of process."""
@@ -192,8 +189,8 @@ class _Families(Collector):
     def collect(self) -> Iterator[Family]:
         family: Family | None = None
         present = None
-        for series in self._taken():
-            if series.metric is not present:
+        for series in self._read_series():
+            if series.metric is not present:  # the series of one metric are consecutive
                 if family is not None:
                     yield family
                 present = series.metric

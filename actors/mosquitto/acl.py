@@ -34,9 +34,7 @@ class Acl:
     patterns: list[AclEntry] = field(default_factory=list)
 
     def grants(self, user: str | None, access: str, *, client_is_user: bool = False) -> list[Grant]:
-        """Return the ACL entries that allow a user to `read` or `write` topics.
-
-        Each entry comes with the denied topics that override it.
+        """Return the ACL entries that allow a user to `read` or `write` topics, each with the denials that override it.
 
         Args:
             user: None for an anonymous client, and "" for any user who has no section in the file.
@@ -44,6 +42,7 @@ class Acl:
         """
         rules = self.anonymous if user is None else self.users.get(user, [])
         own = [(rule, tuple(quoted(rule.topic).split("/"))) for rule in rules]
+        # An anonymous client gets no pattern with %u, and a name with a wildcard gets no pattern at all.
         patterns = [
             (rule, _pattern_levels(rule.topic, user or "", client_is_user))
             for rule in self.patterns
@@ -51,7 +50,7 @@ class Acl:
         ]
         grants: list[Grant] = []
         denied: tuple[Levels, ...] = ()
-        for group in (own, patterns):
+        for group in (own, patterns):  # below, `access in rule.access` is also true for "readwrite"
             denied += tuple(levels for rule, levels in group if rule.access == "deny")
             grants += [Grant(rule.line, levels, denied) for rule, levels in group if access in rule.access]
         return grants

@@ -26,7 +26,7 @@ BRIDGE: Final = frozenset(
     remote_password remote_username restart_timeout round_robin start_type threshold topic try_private
     username""".split()  # noqa: SIM905
 )
-SINGLE: Final = ("acl_file", "password_file")
+SINGLE: Final = ("acl_file", "password_file")  # options that a listener may have only once
 
 Options = dict[str, Line]
 
@@ -89,14 +89,10 @@ class _Parser:
         self._report = report
         self._conf = Conf(path.parent, [], [])
         self._default = Listener(Line(path, 1, ""))
-        """Mosquitto's default listener.
-
-        It is configured by `port`, `bind_address`, and the listener options that precede a file's first `listener`
-        line.
-        """
-        self._has_default = False
+        """The listener that `port`, `bind_address` and the options before a file's first `listener` line configure."""
+        self._has_default = False  # whether `port` or `bind_address` has occurred
         self._is_per_listener = False
-        self._security: list[tuple[Listener, Line]] = []
+        self._security: list[tuple[Listener, Line]] = []  # each security option, with the listener that it follows
 
     def parse(self, lines: list[Line], *, is_main: bool) -> None:
         current, in_bridge = self._default, False  # as in Mosquitto, each file starts at the default listener
@@ -115,7 +111,7 @@ class _Parser:
                 self._security.append((current, line))
             elif key in PER_LISTENER:
                 current.options[key] = line
-            elif not (in_bridge and (key in BRIDGE or key.startswith("bridge_"))):
+            elif not (in_bridge and (key in BRIDGE or key.startswith("bridge_"))):  # a bridge is reported only once
                 in_bridge = in_bridge or key == "connection"
                 self._conf.options.append(line)
 

@@ -102,10 +102,7 @@ def _users_text(users: UsersDocument) -> str:
 
 
 def _filter_yaml(text: str) -> str:
-    """Format a filter as a YAML value.
-
-    The value is a block scalar, unless the filter is one word or has characters that need escaping.
-    """
+    """Format a filter as a YAML block scalar, unless it is one word or has characters that need escaping."""
     lines = text.split("\n")
     if not all(line.isprintable() for line in lines):
         return str(yaml.safe_dump(text, default_style='"', width=1 << 30)).rstrip("\n")

@@ -50,7 +50,7 @@ def convert_limits(options: list[Line], listeners: list[Listener], report: Repor
         else:
             report.add("not converted", line, "the line is not an option")
     lines = [found for one in listeners if (found := one.options.get("max_connections")) and number(found) > 0]
-    if lines and len(lines) == len(listeners):
+    if lines and len(lines) == len(listeners):  # one unlimited listener leaves the total unlimited
         sections["client_limits"]["connections"] = sum(map(number, lines))
     for line in lines if len(listeners) > 1 else ():
         kind: Kind = "changed" if "client_limits" in sections else "not converted"
@@ -65,9 +65,8 @@ def _set_number(sections: Sections, line: Line, report: Report) -> None:
         if section == "durable" and value > getattr(Flow(), key):
             sections["flow"][key] = value  # the queue of a connected client
     elif line.key != "max_keepalive":
-        report.add(
-            "not converted", line, f"{line.key} {value}: {section}.{key} must be positive, and keeps its default"
-        )
+        reason = f"{section}.{key} must be positive, and keeps its default"
+        report.add("not converted", line, f"{line.key} {value}: {reason}")
 
 
 def _seconds(line: Line) -> int:

@@ -20,10 +20,7 @@ RESTRICTIONS: Final = {
     "enable_proxy_protocol": "the PROXY protocol needs the proxies' addresses in client_port.proxies",
     "use_subject_as_username": "a certificate's user name is its common name, not its whole subject",
 }
-"""Unsupported Mosquitto options that prevent a listener from being converted.
-
-Ignoring one of them would make the listener too permissive, or break it.
-"""
+"""Options that prevent a listener's conversion, because ignoring them would make it too permissive, or break it."""
 CONVERTED: Final = frozenset(
     """acl_file allow_anonymous auth_plugin cafile certfile ciphers crlfile global_plugin keyfile
     listener_allow_anonymous max_connections password_file plugin plugin_load plugin_use protocol require_certificate

@@ -39,8 +39,8 @@ Levels = tuple[str, ...]
 
 class Grant(NamedTuple):
     line: Line
-    levels: Levels
-    denied: tuple[Levels, ...]
+    levels: Levels  # the allowed topic filter, split at its slashes
+    denied: tuple[Levels, ...]  # the denied topic filters that override it
 
 
 def role_filter(grants: Sequence[Grant], conjunctions: int, report: Report) -> str:
@@ -51,7 +51,7 @@ def role_filter(grants: Sequence[Grant], conjunctions: int, report: Report) -> s
     """
     depth, count = DEPTH, len(grants)
     text = _text(grants, depth, conjunctions)
-    if text is None:
+    if text is None:  # too large: give up exactness, and then the last grants
         depth, count, too_many = 0, 0, len(grants) + 1
         while too_many - count > 1:  # binary search for the number of grants that fit
             middle = (count + too_many) // 2
@@ -69,7 +69,7 @@ def role_filter(grants: Sequence[Grant], conjunctions: int, report: Report) -> s
 
 def _text(grants: Sequence[Grant], depth: int, conjunctions: int) -> str | None:
     """Return the filter's text, or None if the filter exceeds a limit."""
-    exact: list[tree.Scalar] = []
+    exact: list[tree.Scalar] = []  # whole topics, which share one `in` list and so one conjunction
     others: list[Tree] = []
     for one in dict.fromkeys(one for grant in grants for one in _conjunctions(grant, depth)):
         if isinstance(one, Comparison) and one.operator == "==" and CLIENT not in str(one.value):
@@ -99,6 +99,7 @@ def _conjunctions(grant: Grant, exact_depth: int) -> Iterator[Tree]:
     if levels[-1] != "#":
         alternatives = [_exactly(levels, denied)]
     else:
+        # Up to `depth`, each number of levels gets its own conjunction. `a/#` also matches `a`.
         lengths = [len(_fixed_part(one)) for one in (levels, *(one for one in denied if _needs_level_count(one)))]
         depth = max(*lengths, exact_depth if _is_inexact(grant) else 0)
         alternatives = [_exactly(_padded(levels, count), denied) for count in range(max(len(levels) - 1, 1), depth + 1)]

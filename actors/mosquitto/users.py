@@ -80,8 +80,8 @@ class UserConverter:
     def __init__(self, listeners: list[Converted], folder: Path, report: Report) -> None:
         self._listeners = listeners
         self._report = report
-        self._passwords: dict[str, dict[str, Password]] = {}
-        self._acls: dict[str, Acl] = {}
+        self._passwords: dict[str, dict[str, Password]] = {}  # by listener, then by user
+        self._acls: dict[str, Acl] = {}  # by listener
         for one in listeners:
             if (line := one.source.options.get("password_file")) is not None:
                 self._passwords[one.name] = parse_passwords(read_lines(find_file(line, folder, report), line), report)
@@ -90,8 +90,8 @@ class UserConverter:
         self._roles: dict[Rights, str] = {}
         self._role_names = _Names()
         self._known_rights: dict[tuple[str, str | None], Rights] = {}  # by listener and user
-        self._filters: dict[object, str] = {}
-        self._long_filters: set[str] = set()
+        self._filters: dict[object, str] = {}  # the text of the filter for each tuple of grants
+        self._long_filters: set[str] = set()  # those that need LONG_ACL_LIMITS
 
     def convert(self) -> UsersDocument | None:
         """Return the users and roles, or None if every client may do everything."""
@@ -186,20 +186,21 @@ class UserConverter:
         )
 
     def _anonymous_users(self, user_names: _Names) -> dict[str, User]:
-        groups: dict[tuple[Rights, bool], list[str]] = defaultdict(list)
-        for one in self._listeners:
-            source = one.source
-            if not source.allows_anonymous or one.uses_identity:
+        groups: dict[tuple[Rights, bool], list[str]] = defaultdict(list)  # listeners by rights and `_is_open`
+        for listener in self._listeners:
+            source = listener.source
+            if not source.allows_anonymous or listener.uses_identity:
                 continue
             options = source.options
             line = options.get("listener_allow_anonymous") or options.get("allow_anonymous") or source.line
-            if one.name in self._acls and one.name not in self._passwords:
+            if listener.name in self._acls and listener.name not in self._passwords:
                 reason = "without a password_file, any client could claim any user name"
-                self._report.add("not converted", line, f"{reason}; {one.name} now refuses clients that send a name")
-            if source.is_set("use_username_as_clientid") and not self._is_open(one):
+                effect = f"{listener.name} now refuses clients that send a name"
+                self._report.add("not converted", line, f"{reason}; {effect}")
+            if source.is_set("use_username_as_clientid") and not self._is_open(listener):
                 continue  # Mosquitto refuses clients without a user name
-            groups[self._rights(one, None), self._is_open(one)].append(one.name)
-            self._report.add("unsafe", line, f"clients connect to {one.name} without a login")
+            groups[self._rights(listener, None), self._is_open(listener)].append(listener.name)
+            self._report.add("unsafe", line, f"clients connect to {listener.name} without a login")
         users: dict[str, User] = {}
         for (rights, is_open), names in groups.items():
             role = self._role(rights, "acl-anonymous")

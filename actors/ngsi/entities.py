@@ -57,8 +57,8 @@ class Entities:
         self._payloads = topic_reader(subscriptions.config)
         self._services: dict[str, dict[str, Entity]] = {}
         """The entities of each service by key, oldest first."""
-        self._by_id: dict[tuple[str, str], dict[str, Entity]] = {}
-        self._expiring: dict[str, Entity] = {}
+        self._by_id: dict[tuple[str, str], dict[str, Entity]] = {}  # by service and id, then by key
+        self._expiring: dict[str, Entity] = {}  # the entities with `dateExpires`, by key
         self._locks: weakref.WeakValueDictionary[tuple[str, str], asyncio.Lock] = weakref.WeakValueDictionary()
 
     async def load(self) -> None:
@@ -99,7 +99,7 @@ class Entities:
         creates: bool = False,
         turn: Turn | None = None,
     ) -> tuple[Change | None, list[str]]:
-        """Change an entity, and return the result of `apply`. Calls for one entity take effect in their order.
+        """Change an entity, and return the change and the skipped attributes. Calls for one entity keep their order.
 
         Args:
             target: Has exactly one service path.
@@ -154,7 +154,7 @@ class Entities:
 
         async def delete(entity: Entity) -> None:
             async with self._locks.setdefault((entity.service, entity.id), asyncio.Lock()):
-                if self._expiring.get(entity.key) is entity:
+                if self._expiring.get(entity.key) is entity:  # otherwise it was changed or deleted meanwhile
                     await self._storage.delete(replacing_key(entity))
                     self._discard(entity)
 

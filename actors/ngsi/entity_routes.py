@@ -227,7 +227,8 @@ async def _change_all(
     call: Call, updates: list[tuple[Target, Update]], refused: Sequence[NgsiError] = (), *, creates: bool = False
 ) -> web.Response:
     """Apply every update that can be applied, and report the others in one error, with those `refused` already."""
-    errors, total, turn = list(refused), len(refused) + len(updates), Turn()
+    errors, total = list(refused), len(refused) + len(updates)
+    turn = Turn()  # the updates share one time slice of the event loop
 
     async def change(target: Target, update: Update) -> bool:
         try:

@@ -1,7 +1,7 @@
 """Delivers the notifications of one endpoint from a durable session: at least once, and in order for each entity.
 
 Each queue has its own session, task and connections, and never slows a publisher. A dead endpoint therefore delays
-neither updates nor other endpoints.
+neither updates nor other endpoints. `actors/sinks/consumer.py` retries, and defines what each kind of error means.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class Queue(Destination):
             receive_window=RECEIVE_WINDOW,
         )
         await client
-        if not client.held:
+        if not client.held:  # a resumed session has its subscription already
             # With `since`, a full queue continues from the matched output instead of dropping notifications.
             past = "" if self._subscriptions.config.output.path is None else " since now partial"
             await client.subscribe(queue_filter(self._name) + past, policy="drop_oldest")
@@ -142,7 +142,8 @@ class Queue(Destination):
         if notification.publisher != subscriptions.storage.writer.client_id:
             raise InvalidError(f"{notification.publisher} is not the NGSI server")
         change = decode_change(str(attributes[CHANGE]))
-        finished = self._sent.pop(key := (notification.position, notification.time), {})
+        key = notification.position, notification.time
+        finished = self._sent.pop(key, {})
         failure: DeliveryError | None = None
         for id in notified_ids(str(attributes[NOTIFY]), self._name):
             trigger = subscriptions.triggers.by_id.get(id)

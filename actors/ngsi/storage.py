@@ -46,7 +46,7 @@ class Storage:
         self.token = secrets.token_hex(8)
         self.has_stored_token = False
         self._is_superseded = False
-        self._verified_reconnections = 0
+        self._verified_reconnections = 0  # the writer's count of reconnections at the last check of the token
         self._verifying = asyncio.Lock()
         self._last_us = 0
 
@@ -73,7 +73,7 @@ class Storage:
             raise SupersededError(_SUPERSEDED)
         if self.writer.closed:
             try:
-                await self.writer
+                await self.writer  # raises the error that has closed it
             except ConnectionLostError as error:
                 if error.code == "taken_over":
                     raise SupersededError("another `kittiwake ngsi` has taken over") from error

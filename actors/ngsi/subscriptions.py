@@ -2,7 +2,7 @@
 
 Subscriptions with the same owner, service and endpoint share a queue, because each queue is a durable session and a
 connection point has only a limited number of those. A queue is opened before its first subscription takes effect, and
-is deleted with its last one.
+is deleted with its last one. A *trigger* is a subscription with its state at run time (`cluster/ngsi/triggers.py`).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Subscriptions:
         self._users_version = 0
         self._cipher = SubscriptionCipher(key)
         self._queues: dict[str, Queue] = {}
-        self._deactivated: list[Trigger] = []
+        self._deactivated: list[Trigger] = []  # those whose new status has yet to be stored
         self._changing = asyncio.Lock()
 
     async def load(self, *, discard_unreadable: bool) -> None:
@@ -189,9 +189,8 @@ class Subscriptions:
             if one.service == subscription.service and one.definition.notification.endpoint == endpoint
         )
         # The name's prefix stands for the owner, who thereby gets its own share of the durable sessions (`sharer_of`).
-        return next(
-            same_endpoint, f"{hashlib.sha256(subscription.owner.encode()).hexdigest()[:8]}.{secrets.token_hex(6)}"
-        )
+        prefix = hashlib.sha256(subscription.owner.encode()).hexdigest()[:8]
+        return next(same_endpoint, f"{prefix}.{secrets.token_hex(6)}")
 
     async def _open_queue(self, name: str, subscription: Subscription) -> None:
         permission = self._permission_of(subscription)
@@ -278,7 +277,7 @@ class Subscriptions:
             trigger = self._deactivated.pop()
             async with self._changing:
                 former = trigger.subscription
-                if self.triggers.by_id.get(former.id) is trigger:
+                if self.triggers.by_id.get(former.id) is trigger:  # otherwise it was updated or deleted meanwhile
                     trigger.subscription = replace(former, definition=replace(former.definition, status="inactive"))
                     await self._store(trigger.subscription)
 

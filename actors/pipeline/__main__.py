@@ -37,7 +37,7 @@ class PipelineProcess:
     def __init__(self, config: Config) -> None:
         assert config.pipeline is not None
         self._config = config
-        self._is_heard = True
+        self._reaches_cluster = True
         self._loader = Loader(config, self._wake_exporters)
         self._exporters = [Exporter(config, "broker")]
         self._exporters += [] if config.pipeline.postgres is None else [Exporter(config, "postgres")]
@@ -72,11 +72,11 @@ class PipelineProcess:
             admin = await asyncio.to_thread(open_admin, self._config)
             tables = (await admin._report_pipeline(msgspec.to_builtins(report)))["reloaded_tables"]
         except KittiwakeError as error:  # the tables need no running cluster
-            if self._is_heard:
+            if self._reaches_cluster:
                 log.warning("cannot report to the cluster, whose status will show the pipeline as down: %s", error)
-            self._is_heard = False
+            self._reaches_cluster = False
             return
-        self._is_heard = True
+        self._reaches_cluster = True
         config = with_changes(self._config, {} if tables is None else {PIPELINE_TABLES: tables})
         if config != self._config:
             self._config = self._loader.config = config

@@ -11,7 +11,7 @@ from cluster.config.pipeline import PipelineSettings
 from cluster.errors import ConfigError, SparkError
 
 CHECK_S = 180.0
-_STARTED = b"\0"
+_STARTED = b"\0"  # the child prints this once Spark runs, followed by any error message
 
 
 def check_derived(pipeline: PipelineSettings | None) -> list[str]:

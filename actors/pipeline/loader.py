@@ -19,7 +19,7 @@ from cluster.helpers.failure_policy import FailurePolicy
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
-RETRY_S = (0.5, 30.0)
+RETRY_S = (0.5, 30.0)  # the first and the longest delay after a failure
 ERROR_CHARACTERS = 1000
 _TOKEN = re.compile(r"(?<=;token=)[^;\s]+")
 """The secret in a URL of Spark Connect."""
@@ -43,18 +43,17 @@ def without_token(text: str) -> str:
 class Loader:
     """`run` blocks one thread. Another thread may call `report`, and replace `config` to change the tables.
 
-    Args:
-        changed: Called after each round that may have changed a table.
+    `changed` is called after each round that may have changed a table.
     """
 
     def __init__(self, config: Config, changed: Callable[[], None]) -> None:
         self.config = config
         self._changed = changed
         self._report = PipelineReport(progress="starting Spark")
-        self._active_s = time.monotonic()
-        self._failing_since_s: dict[str, float] = {}
+        self._active_s = time.monotonic()  # the last sign of progress, by which a hang is detected
+        self._failing_since_s: dict[str, float] = {}  # by table
         self._failures = FailurePolicy(1, RETRY_S, random.random)
-        self._keys: list[bytes] = []
+        self._keys: list[bytes] = []  # the S3 credentials with which Spark was started
 
     def report(self) -> PipelineReport:
         report, now_s = self._report, time.monotonic()

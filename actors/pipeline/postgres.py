@@ -1,5 +1,6 @@
 """Keeps the table `kittiwake_aggregates` in PostgreSQL equal to the pipeline's aggregates.
 
+A *source* is one table of aggregates in the lake, and its *position* is the version up to which it has been copied.
 One transaction locks a source's position, upserts the rows that changed after it, and stores the new position. A kill,
 a lost reply, a second process and a restored database therefore all lead to the same rows.
 """
@@ -36,7 +37,7 @@ CREATE TABLE IF NOT EXISTS kittiwake_aggregates (
 );
 UPDATE kittiwake_positions SET generation = ''"""
 """`series` is a hash of the key and the quantity, which may be too long for an index or contain null characters."""
-_MEASURES, _NEWER = ("mean", "min", "max", "sum"), ("first", "last", "increase")
+_MEASURES, _NEWER = ("mean", "min", "max", "sum"), ("first", "last", "increase")  # older tables lack _NEWER
 _EXTEND = (
     f"ALTER TABLE kittiwake_aggregates {', '.join(f'ADD IF NOT EXISTS {one} float8' for one in _NEWER)}; "
     "UPDATE kittiwake_positions SET generation = ''"
@@ -93,20 +94,21 @@ class PostgresCopy:
         measures = self._measures(connection)
         if only_known and not connection.execute(_SAMPLE, (name,)).fetchone():
             return
-        ((location, owner, generation, version),) = connection.execute(_LOCK, (name,)).fetchall()
+        ((location, stored_id, generation, version),) = connection.execute(_LOCK, (name,)).fetchall()
         # TRUNCATE leaves the position. After this query, it waits for the end of the transaction.
         since = Position(generation, version) if connection.execute(_SAMPLE, (name,)).fetchone() else None
         changes = read_changes(self._settings.to, name, since)
         if changes is None or changes.position == since:
             return
-        if changes.is_whole:
+        if changes.is_whole:  # all rows, instead of those that changed after `since`
             # A rebuild keeps the ID. Another table, as after a restore or a lost disk, may have a far shorter history.
-            if (own := table_id(self._settings.to, name)) != (owner or own):
+            current_id = table_id(self._settings.to, name)
+            if stored_id and stored_id != current_id:
                 raise KittiwakeError(
                     f"the database has {name} from another Delta table, in {location}; use another database, or to "
                     f"replace those rows, run DELETE FROM kittiwake_positions WHERE source = '{name}'"
                 )
-            connection.execute(_CLAIM, (self._settings.to.partition("?")[0], own, name))
+            connection.execute(_CLAIM, (self._settings.to.partition("?")[0], current_id, name))
             connection.execute("DELETE FROM kittiwake_aggregates WHERE source = %s", (name,))
         elif changes.replaced_us:
             connection.execute(_DELETE, (name, *(one / 10**6 for one in changes.replaced_us)))

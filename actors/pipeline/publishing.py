@@ -34,7 +34,8 @@ class AggregatePublisher:
         while (changes := read_changes(self._to, name, saved.done, saved.pending)) and changes.position != saved.done:
             if saved.pending not in (None, changes.position):  # other rows must not get the same sequence numbers
                 saved = Published(secrets.randbits(63), done=saved.done)
-            is_repeated, saved.pending = saved.pending is not None, changes.position
+            is_repeated = saved.pending is not None  # an earlier attempt at this range was interrupted
+            saved.pending = changes.position
             self._save(name, saved)
             count = asyncio.run(self._publish(name, changes, saved))
             saved = Published(saved.instance, saved.next_sequence + count, changes.position)

@@ -21,7 +21,7 @@ from cluster.errors import KittiwakeError
 
 RESTART_S = (0.5, 30.0)
 """Initial and maximum restart delay. The delay doubles while the child keeps crashing soon after it starts."""
-END_S = 3.0
+END_S = 3.0  # how long a child may take to exit before it is killed
 HUNG_S = 60.0
 """If its event loop is blocked for this long, a child prints a traceback and exits, so that it is restarted."""
 LINE_BYTES = 4 << 20
@@ -55,8 +55,8 @@ class ChildProcess:
         self._log = log
         self._pass_fds = pass_fds
         self._niceness = niceness
-        self._started = asyncio.Event()
-        self._is_replaced = False
+        self._started = asyncio.Event()  # set after the first attempt, even if that has failed
+        self._is_replaced = False  # whether `restart` has ended the process, so that the next needs no delay
 
     @contextlib.asynccontextmanager
     async def run(self) -> AsyncIterator[None]:

@@ -95,8 +95,8 @@ class LogHandler(logging.Handler):
         self._is_shared = is_shared
         self._host = socket.gethostname()
         self._begun_s = time.monotonic()
-        self._equal: Counter[_Line] = Counter()
-        self._similar: Counter[_Line] = Counter()
+        self._equal: Counter[_Line] = Counter()  # the lines written in this period
+        self._similar: Counter[_Line] = Counter()  # the same by pattern: without numbers and quoted names
         self._omitted: dict[tuple[_Line, bool], tuple[int, str]] = {}
         """The number of omitted lines and the last message, by line or pattern and whether the lines are equal."""
         self._timer: threading.Timer | None = None
@@ -121,7 +121,7 @@ class LogHandler(logging.Handler):
                 self._equal[line] += 1
                 self._similar[pattern] += 1
             return False
-        key = line if is_equal else pattern, is_equal
+        key = (line if is_equal else pattern), is_equal
         self._omitted[key] = self._omitted.get(key, (0, ""))[0] + 1, message
         if self._timer is None:
             self._timer = threading.Timer(self._begun_s + PERIOD_S - time.monotonic(), self.end_period)

@@ -21,10 +21,7 @@ _ATTRIBUTES = struct.Struct("IIQiIQQQ")
 
 
 def give_way(thread: int = 0) -> None:
-    """Let other threads preempt this thread as soon as they wake up, if the system supports it.
-
-    `thread` is the thread's id, or 0 for the calling thread.
-    """
+    """Let waking threads preempt the thread with this id (0 for the caller) at once, if the system supports it."""
     call = _SCHED_SETATTR.get((platform.system(), platform.machine()))
     if call is not None and struct.calcsize("P") == 8:
         nice = os.getpriority(os.PRIO_PROCESS, thread)

@@ -18,7 +18,8 @@ from typing import NamedTuple
 
 HAS_PROC = Path("/proc/self/stat").exists()
 
-_LISTEN = "0A"
+_LISTEN = "0A"  # a socket's state in /proc/net/tcp
+_PARENT, _START_TIME = 1, 19  # positions in the result of `_stat`
 
 
 class ListeningProcess(NamedTuple):
@@ -32,15 +33,15 @@ def parents() -> dict[int, int]:
     if not HAS_PROC:
         return {int(pid): int(parent) for pid, parent in map(str.split, _ps("-A", "-o", "pid=,ppid=").splitlines())}
     found = {int(folder.name): _stat(int(folder.name)) for folder in Path("/proc").glob("[0-9]*")}
-    return {pid: int(fields[1]) for pid, fields in found.items() if fields}
+    return {pid: int(fields[_PARENT]) for pid, fields in found.items() if fields}
 
 
 def started_at(pid: int) -> int | None:
     """Return a process's start time, in a unit that depends on the system, or None if the process has exited."""
     fields = _stat(pid) if HAS_PROC else _ps("-p", str(pid), "-o", "stat=,lstart=").split(maxsplit=1)
-    if not fields or fields[0].startswith("Z"):
+    if not fields or fields[0].startswith("Z"):  # a zombie
         return None
-    return int(fields[19]) if HAS_PROC else calendar.timegm(time.strptime(fields[1]))
+    return int(fields[_START_TIME]) if HAS_PROC else calendar.timegm(time.strptime(fields[1]))
 
 
 def exists(pid: int) -> bool:
@@ -72,11 +73,8 @@ def _stat(pid: int) -> list[str]:
 def _ps(*arguments: str) -> str:
     with contextlib.suppress(OSError):  # Windows has no `ps`, and runs no broker
         environment = os.environ | {"LC_ALL": "C", "TZ": "UTC"}
-        return (
-            subprocess.run(["ps", *arguments], capture_output=True, env=environment)
-            .stdout.decode(errors="replace")
-            .strip()
-        )
+        output = subprocess.run(["ps", *arguments], capture_output=True, env=environment).stdout
+        return output.decode(errors="replace").strip()
     return ""
 
 
@@ -107,7 +105,7 @@ def _listening_sockets() -> Iterator[tuple[str, tuple[str, int]]]:
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for line in Path("/proc/net", table).read_text().splitlines()[1:]:
-                fields = line.split()
+                fields = line.split()  # 1 is the local address, 3 the state, and 9 the inode
                 if fields[3] == _LISTEN:
                     digits, _, port = fields[1].partition(":")
                     # the kernel prints words in native byte order

@@ -126,10 +126,7 @@ async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:
 
 @lru_cache(maxsize=4)
 def _context(ca: str | None) -> ssl.SSLContext:
-    """Return the TLS context for connecting to the external user directory.
-
-    If `ca` is None, the system's CAs are trusted. If it holds no certificate, ValueError is raised.
-    """
+    """Return a TLS context that trusts the certificates in `ca`, or with None the system's. Raises ValueError."""
     if ca is None:
         return ssl.create_default_context()
     if not (certificates := certificates_in(ca)):

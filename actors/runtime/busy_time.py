@@ -25,19 +25,19 @@ class BusyTime:
 
     def __init__(self, awake_ns: Callable[[], int]) -> None:
         self._awake_ns = awake_ns
-        self._divided_ns = awake_ns()
-        self._useful_ns: WeakKeyDictionary[Measures, int] = WeakKeyDictionary()
+        self._divided_ns = awake_ns()  # the loop's time awake at the last update
+        self._useful_ns: WeakKeyDictionary[Measures, int] = WeakKeyDictionary()  # each slice's busy time then
 
     def update(self, caller: Measures) -> None:
         """Bring the busy time of all slices up to date. A slice takes part from its first call on."""
         self._useful_ns.setdefault(caller, 0)
         before_ns, self._divided_ns = self._divided_ns, self._awake_ns()
-        handled = {one: one.useful_ns - former for one, former in self._useful_ns.items()}
+        handled = {measures: measures.useful_ns - former for measures, former in self._useful_ns.items()}
         total_ns = sum(handled.values())
-        rest_ns = max(self._divided_ns - before_ns - total_ns, 0)
-        for one, own_ns in handled.items():
-            one.worked(rest_ns * own_ns // max(total_ns, 1))
-            self._useful_ns[one] = one.useful_ns
+        outside_ns = max(self._divided_ns - before_ns - total_ns, 0)
+        for measures, handler_ns in handled.items():
+            measures.worked(outside_ns * handler_ns // max(total_ns, 1))
+            self._useful_ns[measures] = measures.useful_ns
 
 
 _OF_LOOP: WeakKeyDictionary[asyncio.AbstractEventLoop, BusyTime] = WeakKeyDictionary()
@@ -63,6 +63,5 @@ def _sleep_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], int] | None:
     unwrap = ctypes.pythonapi["PyCapsule_GetPointer"]
     unwrap.restype, libuv.uv_metrics_idle_time.restype = ctypes.c_void_p, ctypes.c_uint64
     pointer = ctypes.c_void_p(unwrap(ctypes.py_object(module.libuv_get_loop_t_ptr(loop)), None))
-    return (
-        None if libuv.uv_loop_configure(pointer, UV_METRICS_IDLE_TIME) else partial(libuv.uv_metrics_idle_time, pointer)
-    )
+    error_code = libuv.uv_loop_configure(pointer, UV_METRICS_IDLE_TIME)
+    return None if error_code else partial(libuv.uv_metrics_idle_time, pointer)

@@ -67,7 +67,7 @@ class Confirming:
     async def _probe_all(self, addresses: list[tuple[str, int]]) -> None:
         asked_ms = _now_ms()
         if all(await asyncio.gather(*(probe(*address) for address in addresses))):
-            self._confirm(asked_ms, False)
+            self._confirm(asked_ms, by_store=False)
 
     def _confirm(self, asked_ms: int, by_store: bool) -> None:
         if not self._shell.is_stopped:

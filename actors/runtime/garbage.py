@@ -25,7 +25,8 @@ IDLE_AFTER = 5
 IDLE_BLOCKS = 200_000
 """The most memory blocks, beyond the exempt ones, with which an idle process collects fully. That takes about 30 ms."""
 
-_exempt_blocks = _counted_at = 0
+_exempt_blocks = 0  # the memory blocks that `tune_collector` has frozen
+_counted_at = 0  # the number of collections at which `collect_while_idle` last counted the blocks
 
 
 def tune_collector() -> None:
@@ -48,19 +49,19 @@ class _GrowthWatch:
     def __call__(self, phase: str, info: dict[str, int]) -> None:
         if phase != "stop":
             return
-        if info["generation"] == 2:
+        if info["generation"] == 2:  # a full collection has ended
             self._blocks = sys.getallocatedblocks()
             gc.set_threshold(*THRESHOLDS)
         else:
             self._collections += 1
             if not self._collections % MEASURE_EVERY and sys.getallocatedblocks() > self._blocks + GROWTH_BLOCKS:
-                gc.set_threshold(*THRESHOLDS[:2], 0)
+                gc.set_threshold(*THRESHOLDS[:2], 0)  # lets Python start a full collection
 
 
 def collect_while_idle() -> None:
     """Collect all generations, if that is both due and quick."""
     global _counted_at
-    collections = gc.get_count()[2]
+    collections = gc.get_count()[2]  # of the middle generation, since the last full collection
     # Counting the blocks of a large process takes milliseconds, so it is not repeated on every idle tick.
     if collections >= IDLE_AFTER and collections != _counted_at and gc.get_threshold() == THRESHOLDS:
         _counted_at = collections

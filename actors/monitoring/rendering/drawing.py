@@ -22,6 +22,7 @@ _dates: Any = matplotlib.dates  # matplotlib.dates has no type annotations
 
 COLUMN_INCHES, ROW_INCHES = 0.75, 0.42
 """The size of one cell of Grafana's grid."""
+GRID_COLUMNS, TITLE_ROWS = 24, 2
 LEGEND_MAX = 12
 COLORS = {
     "green": "#3a8f4f",
@@ -33,7 +34,7 @@ COLORS = {
 }
 
 Document = Mapping[str, Any]
-Mark = tuple[str, str, Series]
+Mark = tuple[str, str, Series]  # an annotation's name, colour and samples
 
 
 @dataclass(frozen=True)
@@ -54,8 +55,8 @@ def draw(
     window: tuple[float, float],
 ) -> Figure:
     """Draw a dashboard for the time range `window`, given in Unix seconds."""
-    rows = max(panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in board["panels"]) + 2
-    width, height = 24 * COLUMN_INCHES, rows * ROW_INCHES
+    rows = max(panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in board["panels"]) + TITLE_ROWS
+    width, height = GRID_COLUMNS * COLUMN_INCHES, rows * ROW_INCHES
     figure = Figure(figsize=(width, height), dpi=80, facecolor="white")
     until = datetime.fromtimestamp(window[1], UTC)
     figure.text(0.01, 1 - 0.8 / rows, f"{board['title']}, until {until:%Y-%m-%d %H:%M:%S} UTC", size=15, weight="bold")
@@ -64,8 +65,9 @@ def draw(
             figure.text(0.01, 1 - (row["gridPos"]["y"] + 2.7) / rows, row["title"], size=13, color=COLORS["blue"])
     for panel, answered in answers:
         place = panel["gridPos"]
-        left, top = place["x"] / 24 + 0.6 / width, (place["y"] + 2 + 1.1) / rows
-        size = (place["w"] / 24 - 0.9 / width, (place["h"] - 2.1) / rows)
+        # Positions are fractions of the figure. The margins are in inches across, and in grid rows down.
+        left, top = place["x"] / GRID_COLUMNS + 0.6 / width, (place["y"] + TITLE_ROWS + 1.1) / rows
+        size = (place["w"] / GRID_COLUMNS - 0.9 / width, (place["h"] - 2.1) / rows)
         axes = figure.add_axes((left, 1 - top - size[1], *size))
         axes.set_title(panel["title"], size=10, loc="left")
         named = [pair for answer in answered for pair in answer.named()]
@@ -81,7 +83,7 @@ def draw(
                 _draw_stat(axes, panel, named)
             case other:
                 raise ValueError(f"panel {panel['title']!r} is of type {other!r}, which is not drawn")
-        _fit_labels(axes, place["x"] / 24 + 0.1 / width, figure.bbox.width)
+        _fit_labels(axes, place["x"] / GRID_COLUMNS + 0.1 / width, figure.bbox.width)
     return figure
 
 
