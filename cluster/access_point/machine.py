@@ -90,20 +90,20 @@ class AccessPoint:
         self._view: View | None = None
         self._sequence = 1  # sequence number of the next publication
         self._exit_sequences: defaultdict[tuple[int, int], int] = defaultdict(lambda: 1)  # per (epoch, exit point)
-        self._gathered: list[Publications] = []
+        self._gathered: list[Publications] = []  # the pending batch
         self._gathered_count = 0
-        self._gathered_view: View | None = None
+        self._gathered_view: View | None = None  # the view that routes the pending batch
         self._copy_loads: dict[int, int] = {}  # publications sent to each serving copy
         # (connection point, change id) -> the matchers that have not confirmed the change yet
         self._unanswered: dict[tuple[int, int], set[int]] = {}
-        self._next: View | None = None
-        self._marked = False
+        self._next: View | None = None  # set from Prepare until Retire or Abort
+        self._marked = False  # in the states MARKED and SWITCHED
         self._awaited: set[int] = set()  # connection points whose Switch has not arrived yet
-        self._switched = False
-        self._park = False
+        self._switched = False  # in the state SWITCHED
+        self._park = False  # whether changes and the next epoch's publications are held until the view change ends
         self._parked_changes: list[tuple[Peer, list[SubscriptionChange]]] = []
         self._parked_publications: list[tuple[Peer, Publications]] = []
-        self._leaving = False
+        self._leaving = False  # removed from the view, but still waiting for `_unanswered`
         self._since = 0  # the epoch of the last Recover, or of the first view
         self._awaiting_renew: set[int] = set()  # connection points that have not sent Renew since the last Recover
         self._seen: set[int] = set()  # the connection points of all views so far, including those that have left
@@ -217,7 +217,7 @@ class AccessPoint:
         self._gathered = []
         self._gathered_count = 0
         message = gathered[0] if len(gathered) == 1 else _joined(gathered)
-        has_one_copy = len(view.access_points) % len(view.serving) == 0
+        has_one_copy = len(view.access_points) % len(view.serving) == 0  # then all clients here use the same copy
         if not (has_one_copy or self._is_only_access_point()) or _splits_round(view, message):
             # Each device of a packed round has its own exit point and matcher copy.
             message = Publications(unpacked(message.runs), message.lengths, message.payload)
@@ -239,9 +239,9 @@ class AccessPoint:
         return all(view is None or view.access_points == (self._slot,) for view in (self._view, self._next))
 
     def _least_loaded(self, view: View, count: int) -> int:
-        """Return the index of the least loaded matcher replica set.
+        """Return the index of the least loaded matcher copy.
 
-        Load is the number of publications sent to a set. `count` is added to the load of the chosen one.
+        Load is the number of publications sent to a copy. `count` is added to the load of the chosen one.
         """
         if tuple(self._copy_loads) != view.serving:
             self._copy_loads = dict.fromkeys(view.serving, 0)
@@ -269,7 +269,7 @@ class AccessPoint:
         self._out.append(Broadcast(copy.peers, batch))
 
     def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
-        """Assign each group of publications to an exit point, and number them for ordering there.
+        """Assign each run to an exit point, and number them for ordering there.
 
         Returns the exit point and the first sequence number of each entry in `runs`.
         """
@@ -299,8 +299,10 @@ class AccessPoint:
             self._unanswered[connection_point.slot, change.change] = owners
             for owner in sorted(owners):
                 by_owner[owner].append(change)
-        for owner, own in by_owner.items():
-            self._out.append(Send(Peer(MATCHER, owner), ApplyChanges(self._view.epoch, connection_point.slot, own)))
+        for owner, owner_changes in by_owner.items():
+            self._out.append(
+                Send(Peer(MATCHER, owner), ApplyChanges(self._view.epoch, connection_point.slot, owner_changes))
+            )
 
     def _applied(self, matcher: int, connection_point: int, changes: list[int]) -> None:
         done = []
@@ -366,7 +368,7 @@ class AccessPoint:
         self._send_batch()
         if len(self._awaited) > 1 or connection_point.slot not in self._awaited:
             self._awaited.discard(connection_point.slot)
-        else:
+        else:  # it was the last one
             self._switch()
 
     def _switch(self) -> None:
@@ -444,10 +446,7 @@ class AccessPoint:
 
     def _count_parked(self) -> None:
         publications, changes = self._parked()
-        for name, count in (
-            ("parked_publications_most", publications),
-            ("parked_subscriptions_most", changes),
-        ):
+        for name, count in (("parked_publications_most", publications), ("parked_subscriptions_most", changes)):
             self.counters[name] = max(self.counters[name], count)
 
     def _unpark(self) -> None:
@@ -506,9 +505,9 @@ def _split(message: Publications, size: int) -> list[Publications]:
 
 
 def _by_copy(message: Publications, copies: list[int]) -> dict[int, Publications]:
-    """Split a batch of publications into one batch per matcher replica set.
+    """Split a batch of publications into one batch per matcher copy.
 
-    `copies[i]` is the replica set for `message.runs[i]`. The order is preserved.
+    `copies[i]` is the copy for `message.runs[i]`. The order is preserved.
     """
     ends = [end for end in range(1, len(copies)) if copies[end] != copies[end - 1]] + [len(copies)]
     parts: defaultdict[int, list[Publications]] = defaultdict(list)

@@ -34,13 +34,13 @@ Progress = Mapping[tuple[int, int], tuple[int, int]]
 @dataclass(slots=True)
 class _PendingCut:
     request: Cut
-    token: int
+    token: int  # identifies this cut in barriers and in OutputCut
     matchers: set[int]
     """The matchers that have not returned the barrier."""
-    slots: tuple[int, ...]
+    slots: tuple[int, ...]  # see `CutOutput.slots`; only the first exit point commits the logs of removed ones
     received: Progress | None = None
     """The streams' progress when the last barrier returned."""
-    is_released: bool = False
+    is_released: bool = False  # whether all of `received` is released, and the commit was requested
 
 
 class Cuts:
@@ -50,7 +50,7 @@ class Cuts:
         self._slot = slot
         self._progress = progress
         self._token = 0
-        self.pending: dict[int, _PendingCut] = {}
+        self.pending: dict[int, _PendingCut] = {}  # by connection point
 
     def begin(self, connection_point: int, request: Cut, view: View) -> list[Instruction]:
         """Start a cut by sending a barrier to each matcher, unless the request is stale or already pending."""

@@ -43,11 +43,11 @@ def deliveries(
         pending.outcome = (count, rejected, duplicates)
     for part in parts:
         for at in part.runs:
-            pending = owed[at][2]
+            _, _, pending = owed[at]
             pending.waits += 1
             pending.handed += 1
     messages = deliver_messages(runs, merged, new_tokens(waiting))
-    if any(map(_split, runs)):
+    if any(map(_split, runs)):  # attach the original MQTT messages; see `wire/split.py`
         messages = [
             (slot, replace(message, splits=tuple(runs[at] for at in part.runs if runs[at].split)))
             for part, (slot, message) in zip(parts, messages, strict=True)
@@ -65,10 +65,12 @@ def deliver_messages(runs: list[Run], merged: Joined, tokens: range) -> list[tup
     """Return a (slot, message) pair for each connection point. `tokens` has a delivery token for each matched run."""
     matched, parts = merged
     matched_runs = runs if len(matched) == len(runs) else list(map(runs.__getitem__, matched))
-    names = [(run.publisher, run.instance, run.time_us, token) for run, token in zip(matched_runs, tokens, strict=True)]
+    headers = [
+        (run.publisher, run.instance, run.time_us, token) for run, token in zip(matched_runs, tokens, strict=True)
+    ]
     # Do not delay the acknowledgement of a lone reading: its publisher may be waiting for it to send the next.
     can_wait = (len(runs) > 1 or runs[0].count > 1) and all(map(_can_wait, matched_runs))
     if len(parts) == 1:
-        return [(parts[0].slot, Deliver(names, *parts[0].columns, can_wait))]
-    name_of = dict(zip(matched, names, strict=True)).__getitem__
-    return [(part.slot, Deliver(list(map(name_of, part.runs)), *part.columns, can_wait)) for part in parts]
+        return [(parts[0].slot, Deliver(headers, *parts[0].columns, can_wait))]
+    header_of = dict(zip(matched, headers, strict=True)).__getitem__
+    return [(part.slot, Deliver(list(map(header_of, part.runs)), *part.columns, can_wait)) for part in parts]

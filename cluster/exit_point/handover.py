@@ -38,7 +38,7 @@ from cluster.view import View
 from cluster.view.routing import exit_point_from, reroutes
 
 PublisherKey = tuple[str, int, int | None]
-"""A publisher's name, instance and home. An MQTT connection changes its home only with nothing in flight."""
+"""A publisher's name, instance and `Run.home`. An MQTT connection changes its home only with nothing in flight."""
 
 STEP_PUBLISHERS = 500
 """The number of publishers whose state is sent to other exit points per step, at about 3 microseconds each."""
@@ -49,9 +49,9 @@ class Pending(msgspec.Struct, gc=False):
 
     waits: int
     """The number of confirmations still awaited: from connection points, and from the disk if requested."""
-    client: int
-    last: int
-    rejected: list[tuple[int, str]]
+    client: int  # the publisher's client key, which routes the acknowledgement
+    last: int  # the sequence number of the last publication
+    rejected: list[tuple[int, str]]  # (sequence number, reason)
     former: bool = False
     """Whether this is a placeholder for publications that are still in flight at the publisher's old exit point."""
     outcome: tuple[int, int, int] = (0, 0, 0)
@@ -84,10 +84,9 @@ class Publisher:
     """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1
     """The first sequence number seen from this publisher. Whether earlier ones were rejected is unknown."""
-    accepted_us: int = 0
-    accepted: int = 0
-    accepted_by: int = 0
-    """The last released run that kept its own acceptance time: that time, its last sequence number and its session."""
+    accepted_us: int = 0  # the acceptance time of the last released run whose time was not adjusted
+    accepted: int = 0  # that run's last sequence number
+    accepted_by: int = 0  # that run's client key
 
     def release(self, run: Run) -> Run:
         """Record a run with new publications. Return it with an acceptance time that follows that of its predecessors.
@@ -110,8 +109,8 @@ class Publisher:
         may have changed since.
         """
         first_new = run.first_sequence + duplicates
-        fresh = [one for one in rejections if one[0] >= first_new]
-        repeated = [one for one in rejections if one[0] < min(first_new, self.first)]
+        fresh = [rejection for rejection in rejections if rejection[0] >= first_new]
+        repeated = [rejection for rejection in rejections if rejection[0] < min(first_new, self.first)]
         if duplicates and self.refused:
             reasons = dict(rejections)
             repeated += [
@@ -143,7 +142,7 @@ class Handover:
     def __init__(self, slot: int, view: View, after: View, publishers: MutableMapping[PublisherKey, Publisher]) -> None:
         self.epoch = after.epoch
         self._slot = slot
-        self._after = after
+        self._after = after  # the next view
         self._publishers = publishers
         self._routes_change = reroutes(view, after, EXIT_POINT)
         was_member = slot in view.exit_points
@@ -154,15 +153,15 @@ class Handover:
         only_flushes = view.members == after.members and view.owners == after.owners
         needs_epoch_end = self._routes_change or only_flushes or view.connection_points != after.connection_points
         self._awaited_connection_points = connection_points if was_member and needs_epoch_end else set()
-        self._handed_over = not was_member
+        self._handed_over = not was_member  # whether step 3 is done
         self._awaited_exit_points = (
             set(view.exit_points) - {slot} if self._routes_change and slot in after.exit_points else set()
         )
-        self._keys: deque[PublisherKey] | None = None  # publishers still to be copied
-        self._ready = False
+        self._keys: deque[PublisherKey] | None = None  # publishers still to be copied; None before Begin
+        self._ready = False  # whether step 1 is done
         self._changed: dict[PublisherKey, None] = {}  # publishers that changed after being copied
-        self._coming: dict[PublisherKey, Publisher] = {}
-        self.departed: dict[PublisherKey, Publisher] = {}
+        self._coming: dict[PublisherKey, Publisher] = {}  # received, and installed in step 4
+        self.departed: dict[PublisherKey, Publisher] = {}  # moved away, with runs that are still unacknowledged here
 
     @property
     def taken(self) -> bool:
@@ -170,7 +169,8 @@ class Handover:
         return not self._awaited_exit_points
 
     def _follower(self, key: PublisherKey) -> int | None:
-        follower = exit_point_from(self._after, key[0], key[2])
+        name, _, home = key
+        follower = exit_point_from(self._after, name, home)
         return None if follower == self._slot else follower
 
     def begin(self, out: list[Instruction]) -> None:
@@ -195,11 +195,11 @@ class Handover:
             follower = self._follower(key)
             if publisher is None or follower is None:
                 continue
-            states.setdefault(follower, []).append(_state(key, publisher, 0))
+            states.setdefault(follower, []).append(_state(key, publisher, pending=0))
             if publisher.pending:
                 self._changed[key] = None
         for slot, batch in states.items():
-            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, False)))
+            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, last=False)))
         if not self._keys:
             self._ready = True
             out.append(Send(COORDINATOR_PEER, Ready(self.epoch, 0, 0)))
@@ -232,7 +232,7 @@ class Handover:
             if publisher.pending:
                 self.departed[key] = publisher
         for slot, batch in sorted(states.items()):
-            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, False)))
+            out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, last=False)))
 
     def epoch_ended(self, connection_point: int, out: list[Instruction]) -> None:
         """Record that a connection point has received all notifications sent under the old cluster view."""
@@ -248,7 +248,7 @@ class Handover:
         if self._routes_change:
             for slot in self._after.exit_points:
                 if slot != self._slot:
-                    out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, [], True)))
+                    out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, [], last=True)))
 
     def arrived(self, slot: int, message: PublisherStates) -> dict[PublisherKey, Publisher]:
         """Receive publisher state from another exit point during a handover.
@@ -263,7 +263,9 @@ class Handover:
                 coming.accepted_us, coming.accepted = state.accepted_us, state.accepted
                 coming.accepted_by = state.accepted_by
             coming.covered = max(coming.covered, state.covered)
-            coming.pending.extend(Pending(1, 0, 0, [], former=True) for _ in range(state.pending))
+            coming.pending.extend(
+                Pending(waits=1, client=0, last=0, rejected=[], former=True) for _ in range(state.pending)
+            )
         if message.last:
             self._awaited_exit_points.discard(slot)
             if not self._awaited_exit_points:

@@ -35,7 +35,7 @@ class NotificationShare(NamedTuple):
 
     slot: int
     runs: list[int]
-    """The indexes of the publication groups that have notifications for this connection point, ascending."""
+    """The indexes of the runs that have notifications for this connection point, ascending."""
     columns: tuple[bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes]
     """The notifications as packed arrays: the fields `run` to `numbers` of the Deliver message."""
 
@@ -53,11 +53,11 @@ class _Rows(NamedTuple):
     place: Column
     client: Column
     matches: Column
-    numbers: Column
+    numbers: Column  # the subscription numbers of all rows, concatenated
 
     def take(self, order: Column) -> _Rows:
         matches = self.matches.take(order)
-        hits = order
+        hits = order  # indexes into `numbers`; the same as `order` if every row has one match
         if len(self.numbers) > len(self.matches) and len(order):
             # Twice as fast as `ranges`: no row is empty, so the indexes are a cumulative sum of jumps and ones.
             last = self.matches.cumsum(dtype=_I64).take(order) - 1
@@ -119,7 +119,7 @@ class _Publications:
         """
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
-            return [self._payload] * (len(bounds) - 1)
+            return [self._payload] * (len(bounds) - 1)  # every message needs the only result's whole payload
         pieces = pick(self._payload, self._lengths, self._source[places])
         return [b"".join(pieces[begin:end]) for begin, end in pairwise(bounds)]
 
@@ -143,7 +143,7 @@ def _with_one_member(rows: _Rows, members: dict[int, GroupMember], runs: list[Ru
 def _order(client: Column, place: Column, places: int) -> Column:
     """Return the indexes that sort the rows stably by client and batch position."""
     place_bits, row_bits = places.bit_length(), len(client).bit_length()
-    if int(client.max()).bit_length() + place_bits + row_bits > 63:
+    if int(client.max()).bit_length() + place_bits + row_bits > 63:  # the key would not fit an int64
         return np.lexsort((place, client))
     # A plain sort is five times faster than a stable argsort, so the row index is packed into the key.
     keys: Column = (client << place_bits | place) << row_bits | np.arange(len(client))
@@ -175,9 +175,10 @@ def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column
 
     Returns the sorted distinct values per segment, their segment bounds, and each item's index within them (uint32).
     """
-    stretches = len(bounds) - 1
-    cells = items if stretches == 1 else items + np.arange(0, stretches * limit, limit).repeat(bounds[1:] - bounds[:-1])
-    present = np.zeros((stretches, limit), np.bool_)
+    # Flag the values in a table with a row per segment. Running sums then rank them without sorting.
+    segments = len(bounds) - 1
+    cells = items if segments == 1 else items + np.arange(0, segments * limit, limit).repeat(bounds[1:] - bounds[:-1])
+    present = np.zeros((segments, limit), np.bool_)
     present.ravel()[cells] = True
     ranks = present.cumsum(axis=1, dtype=U32)
     return present.ravel().nonzero()[0] % limit, starts(ranks[:, -1]), ranks.ravel()[cells] - 1
@@ -185,11 +186,11 @@ def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column
 
 def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
     """Split the sorted notifications by connection point."""
-    client_rows = _bounds(rows.client[1:] != rows.client[:-1])
+    client_rows = _bounds(rows.client[1:] != rows.client[:-1])  # where each client's rows start
     clients = rows.client[client_rows[:-1]]
     slots = clients >> SESSION_BITS
-    client_bounds = _bounds(slots[1:] != slots[:-1])
-    row_bounds = client_rows[client_bounds]
+    client_bounds = _bounds(slots[1:] != slots[:-1])  # where each connection point's clients start
+    row_bounds = client_rows[client_bounds]  # where each connection point's rows start
     by_client, by_row = client_bounds.tolist(), row_bounds.tolist()
     delivered = np.zeros(len(batch.run), np.bool_)
     delivered[rows.place] = True
@@ -203,15 +204,15 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
         places, place_bounds, publication = _distinct(rows.place, row_bounds, len(batch.run))
         tables = _tables(batch, places, place_bounds, run_count)
     notifications = zip(
-        _stretches(clients.astype(U32), by_client),
-        _stretches((client_rows[1:] - client_rows[:-1]).astype(U32), by_client),
-        _stretches(publication, by_row),
-        _stretches(rows.matches, by_row),
-        _stretches(rows.numbers, [0, *accumulate(np.add.reduceat(rows.matches, row_bounds[:-1]).tolist())]),
+        _segments(clients.astype(U32), by_client),
+        _segments((client_rows[1:] - client_rows[:-1]).astype(U32), by_client),
+        _segments(publication, by_row),
+        _segments(rows.matches, by_row),
+        _segments(rows.numbers, [0, *accumulate(np.add.reduceat(rows.matches, row_bounds[:-1]).tolist())]),
         strict=True,
     )
     parts = zip(slots[client_bounds[:-1]].tolist(), tables, notifications, strict=True)
-    return matched, [NotificationShare(slot, runs, (*table, *own)) for slot, (runs, table), own in parts]
+    return matched, [NotificationShare(slot, runs, (*table, *columns)) for slot, (runs, table), columns in parts]
 
 
 def _tables(
@@ -224,15 +225,15 @@ def _tables(
     runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
     used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(
-        _stretches(run, by_place),
-        _stretches(batch.sequence[places], by_place),
-        _stretches(batch.lengths(places), by_place),
+        _segments(run, by_place),
+        _segments(batch.sequence[places], by_place),
+        _segments(batch.lengths(places), by_place),
         batch.payloads(places, by_place),
         strict=True,
     )
     return list(zip([used[begin:end] for begin, end in pairwise(run_bounds.tolist())], columns, strict=True))
 
 
-def _stretches(column: Column, bounds: list[int]) -> list[bytes]:
+def _segments(column: Column, bounds: list[int]) -> list[bytes]:
     data, size = column.tobytes(), column.itemsize
     return [data[size * begin : size * end] for begin, end in pairwise(bounds)]

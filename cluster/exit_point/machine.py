@@ -2,7 +2,7 @@
 
 Ordering: each access point numbers the publications for this exit point consecutively. A batch is complete when every
 matcher in `expect` has replied. Batches visit different matcher copies and complete in any order, so they are released
-strictly by sequence number.
+(passed on for delivery) strictly by sequence number.
 
 Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
 while the originals are in flight. Both reach the same exit point (`view/routing.py`). Each path is
@@ -101,17 +101,11 @@ class EpochStream:
     """The publications received through one access point while one cluster view (epoch) was current."""
 
     next: int = 1
-    """The next sequence number to deliver.
-
-    `shares` holds the waiting batches by their first sequence number.
-    """
-    shares: dict[int, BatchShare] = field(default_factory=dict)
+    """The next sequence number to deliver."""
+    shares: dict[int, BatchShare] = field(default_factory=dict)  # the waiting batches, by first sequence number
     end: int | None = None
-    """The sequence number just past the end of the stream, or None until it is known.
-
-    `ended` holds the matchers that have reported it.
-    """
-    ended: set[int] = field(default_factory=set)
+    """The sequence number just past the end of the stream, or None until it is known."""
+    ended: set[int] = field(default_factory=set)  # the matchers that have reported `end`
 
 
 class ExitPoint:
@@ -121,12 +115,12 @@ class ExitPoint:
         self._peer = Peer(EXIT_POINT, slot)
         self._slot = slot
         self._view: View | None = None
-        self._next: View | None = None
+        self._next: View | None = None  # set during a view change, as is `_handover`
         self._handover: Handover | None = None
         self._epoch_done_sent = False
         self._streams: defaultdict[tuple[int, int], EpochStream] = defaultdict(EpochStream)  # by epoch and access point
-        self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()
-        self._homes: set[int | None] = set()  # those that have occurred in the keys of `_publishers`
+        self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()  # least recently active first
+        self._homes: set[int | None] = set()  # the values of `Run.home` that have occurred in the keys of `_publishers`
         self._gathered: list[BatchShare] = []  # complete and in order, to be released together
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
         self._since = 0
@@ -300,12 +294,12 @@ class ExitPoint:
         if is_round and (self._written is None or self._written.takes_round(share.runs)):
             self._release_round(share.runs, results)
             return
-        owed: list[Waiting] = []  # per run
+        owed: list[Waiting] = []  # the pending acknowledgement of each run
         skipped: set[int] = set()  # batch positions of duplicates, and of publications known to have no match
         skips: list[int] = []  # the number of leading duplicates in each run
-        summaries: set[int] = set()  # batch positions
+        summaries: set[int] = set()  # batch positions of gateways' summaries
         rejected = 0
-        first = 0
+        first = 0  # the batch position at which the run starts
         runs, share.runs = share.runs, []
         for run in runs:
             key = (run.publisher, run.instance, run.home)
@@ -326,15 +320,15 @@ class ExitPoint:
             # A duplicate is reported with its original outcome, because the publisher may have missed the first report.
             # Only new rejections are counted.
             if results[0].rejected or (duplicates and publisher.refused):
-                found_rejected = [
+                rejections = [
                     (run.first_sequence + at - first, reason)
                     for at, reason in results[0].rejected
                     if first <= at < first + run.count
                 ]
-                pending.rejected = publisher.rejected(run, duplicates, found_rejected)
-                broken = sum(sequence >= run.first_sequence + duplicates for sequence, _ in pending.rejected)
-                rejected += broken
-                pending.outcome = (0, broken, duplicates)
+                pending.rejected = publisher.rejected(run, duplicates, rejections)
+                newly_rejected = sum(sequence >= run.first_sequence + duplicates for sequence, _ in pending.rejected)
+                rejected += newly_rejected
+                pending.outcome = (0, newly_rejected, duplicates)
             publisher.pending.append(pending)
             owed.append((key, publisher, pending))
             first += run.count
@@ -343,13 +337,15 @@ class ExitPoint:
         if self._written is not None:
             written = self._written.before_recovery(share.runs)  # first, because writing deletes the passed marks
             skipped |= self._written.undelivered(share.runs) - summaries
-            if found := matched_places(results) - (skipped | summaries if summaries else skipped):
-                self._write(share, results, found, skips, owed)
+            if to_write := matched_places(results) - (skipped | summaries if summaries else skipped):
+                self._write(share, results, to_write, skips, owed)
         matched, messages = deliveries(share.runs, results, skipped, owed, self._settlement.new_tokens)
         if summaries:
-            named = tuple(run for run in runs if run.has_summaries)
-            messages = [(slot, replace(one, summaries=named)) for slot, one in messages]
-        self._deliver([(slot, replace(one, written=written)) for slot, one in messages] if written else messages)
+            summary_runs = tuple(run for run in runs if run.has_summaries)
+            messages = [(slot, replace(message, summaries=summary_runs)) for slot, message in messages]
+        self._deliver(
+            [(slot, replace(message, written=written)) for slot, message in messages] if written else messages
+        )
         counters = self.counters
         counters["released"] += released
         counters["rejected"] += rejected
@@ -425,15 +421,15 @@ class ExitPoint:
                 return
 
     def _write(
-        self, share: BatchShare, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
+        self, share: BatchShare, results: list[Result], places: set[int], skips: list[int], owed: list[Waiting]
     ) -> None:
         """Append matched publications to the on-disk log.
 
-        `found` holds their positions in the batch. With `ack="stored"` or a store, acknowledgements wait for a sync.
+        `places` holds their batch positions. With `ack="stored"` or a store, acknowledgements wait for a sync.
         """
         assert self._written is not None, "an output that is not written"
         publishers = [publisher for _, publisher, _ in owed]
-        append = self._written.append(results[0].epoch, share.runs, publishers, results, found, skips)
+        append = self._written.append(results[0].epoch, share.runs, publishers, results, places, skips)
         if append is None:
             return
         self._out.append(append)
@@ -441,7 +437,7 @@ class ExitPoint:
             first = 0
             for run, waiting in zip(share.runs, owed, strict=True):
                 if run.stored or self._written.has_store:
-                    sequences = [run.first_sequence + at for at in range(run.count) if first + at in found]
+                    sequences = [run.first_sequence + at for at in range(run.count) if first + at in places]
                     if sequences:
                         waiting[2].waits += 1
                         self._written.wait(append.number, waiting, sequences)
@@ -463,7 +459,7 @@ class ExitPoint:
             assert self._handover is not None, f"{key} is settled, and was not handed over"
             publisher = self._handover.coming_or_departed(key)
         settled_before(publisher, message)
-        if publisher.follower is not None or self._publishers.get(key) is publisher:
+        if publisher.follower is not None or self._publishers.get(key) is publisher:  # not while it is still arriving
             self._settle(key, publisher)
 
     def _settle(self, key: PublisherKey, publisher: Publisher) -> None:
@@ -555,6 +551,7 @@ class ExitPoint:
         return stream.next == stream.end and stream.ended.issuperset(self._view.matchers)
 
     def _open(self, key: tuple[int, int]) -> bool:
+        """Return whether a stream may be released, by the table in the module's docstring."""
         epoch, access_point = key
         assert self._view is not None, "a result before a view"
         if epoch == self._view.epoch:

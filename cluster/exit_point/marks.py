@@ -1,7 +1,7 @@
 """Tracks the last sequence number written to the on-disk log for each publisher.
 
-It also tracks which publications had no match. A publisher's *mark* is the last sequence that an output record covers.
-Every publication up to the mark was released, and was either written, unmatched, or lost to a full disk.
+It also tracks which publications had no match. A publisher's *watermark* is the last sequence that a record covers.
+Every publication up to the watermark was released, and was either written, unmatched, or lost to a full disk.
 
 After a recovery, a retransmitted publication that was written is delivered again, because its notifications may have
 been lost. One that was unmatched is not delivered even if a new subscription matches it, because its row could no
@@ -44,8 +44,8 @@ class WrittenMarks:
 
         A run has no effect once a later one reports it as acknowledged. Skipping those leaves one run per device.
         """
-        settled: dict[Key, int] = {}
-        effective: list[tuple[Matched, list[int]]] = []
+        settled: dict[Key, int] = {}  # per publisher, the acknowledged sequence number that its latest run reports
+        effective: list[tuple[Matched, list[int]]] = []  # records with the indexes of their relevant runs
         for matched in reversed(records):
             indexes = []
             at = len(matched.runs)
@@ -80,15 +80,15 @@ class WrittenMarks:
             ranges = self.unmatched.get(key) or Ranges()
             # The gaps between the run's hits are unmatched. `shift` converts a batch position to a sequence number.
             shift = run.first_sequence - first
-            decided = first + run.skipped
-            if run.since:
+            decided = first + run.skipped  # the first batch position that is not classified yet
+            if run.since:  # the publications between the previous record and this run had no match
                 _add(ranges, run.since, decided - 1 + shift)
             stop = first + run.count
             for place in hits[bisect_left(hits, decided) : bisect_left(hits, stop)]:
                 _add(ranges, decided + shift, place - 1 + shift)
                 decided = place + 1
             _add(ranges, decided + shift, stop - 1 + shift)
-            ranges.forget(run.settled)
+            ranges.forget(run.settled)  # acknowledged publications are never retransmitted
             self._keep(key, ranges)
 
     def put(self, key: Key, upto: int, unmatched: Iterable[tuple[int, int]]) -> None:

@@ -31,7 +31,7 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     """Decode a publication's attributes, and drop the raw MQTT content unless `with_payload` is set.
 
     A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key. A will or
-    a message on a side topic keeps its mark.
+    a message on a side topic keeps its mark (`About`). `wire/content.py` describes the content attributes.
     """
     attributes = _decode(publication)
     if with_payload and type(text := attributes.get(CONTENT)) is str and not text.startswith(PER_SEPARATOR):
@@ -46,6 +46,7 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     ):
         if type(text := attributes[CONTENT]) is str and text.startswith(ABOUT_HEADS, 1):
             mark = Content(about=(take_content(attributes) or Content()).about)
+            # "-" replaces the QoS digit, so that no reader takes the mark for a message with an empty payload.
             return {CONTENT: "-" + content_attributes(mark, sys.maxsize)[CONTENT][1:], **attributes}
         del attributes[CONTENT]
         if CONTINUED in attributes:
@@ -86,7 +87,7 @@ def merge(answers: Sequence[HitColumns]) -> Found:
             continue
         clients = unpack(UINT64, answer.clients)
         matches = unpack(UINT32, answer.matches)
-        at = number = 0
+        at = offset = 0  # the index into `clients`, and the byte offset into `answer.numbers`
         for place, count, payload in zip(
             unpack(UINT32, answer.matched),
             unpack(UINT32, answer.notifications),
@@ -95,18 +96,18 @@ def merge(answers: Sequence[HitColumns]) -> Found:
         ):
             if count == 1 and place not in merged:
                 # Fast path for the common case of a single client.
-                stop = number + 4 * matches[at]
-                merged[place] = payload, {clients[at]: answer.numbers[number:stop]}
-                at, number = at + 1, stop
+                stop = offset + 4 * matches[at]
+                merged[place] = payload, {clients[at]: answer.numbers[offset:stop]}
+                at, offset = at + 1, stop
                 continue
             entry = merged.setdefault(place, (payload, {}))
-            own = entry[1]
+            by_client = entry[1]
             for client, size in zip(clients[at : at + count], matches[at : at + count], strict=True):
-                stop = number + 4 * size
-                numbers = answer.numbers[number:stop]
-                number = stop
-                other = own.get(client)
-                own[client] = numbers if other is None else other + numbers
+                stop = offset + 4 * size
+                numbers = answer.numbers[offset:stop]
+                offset = stop
+                earlier = by_client.get(client)
+                by_client[client] = numbers if earlier is None else earlier + numbers
             at += count
     return merged
 
@@ -144,18 +145,18 @@ class MatchedRow(NamedTuple):
             )
             whole.sort()
             return array("q", whole.tobytes())
-        found = [
+        ids = [
             client << SUBSCRIPTION_BITS | number
             for client, numbers in self.clients.items()
             for number in unpack(UINT32, numbers)
         ]
-        if len(found) > 1:
-            found.sort()
-        return array("q", found)
+        if len(ids) > 1:
+            ids.sort()
+        return array("q", ids)
 
 
 def owed_part(matched: Matched, queues: frozenset[int]) -> Matched:
-    """Return the record with only the rows of the runs that one of these subscriptions has matched."""
+    """Return the record with only the rows of the runs that one of the subscriptions `queues` matched."""
     rows = list(rows_of(matched)) if queues else []
     owed = {row.run for row in rows if not queues.isdisjoint(row.subscriptions())}
     runs = [run if run in owed else msgspec.structs.replace(run, skipped=run.count, since=0) for run in matched.runs]

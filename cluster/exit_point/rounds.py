@@ -84,7 +84,8 @@ class OpenRounds:
         if first is not None and first.tokens == tokens:
             self._confirm(first)
             return []
-        rounds, incomplete = list(map(self.by_token.get, tokens)), set()
+        rounds = list(map(self.by_token.get, tokens))  # None for a token that belongs to no round
+        incomplete = set()
         for round_, count in Counter(rounds).items():
             if round_ is not None and count == len(round_.tokens):
                 self._confirm(round_)

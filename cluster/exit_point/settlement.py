@@ -35,20 +35,18 @@ class Settlement:
     def __init__(self, incarnation: int) -> None:
         self.tokens: dict[int, Waiting] = {}
         self._next_token = first_number(incarnation)
+        # By connection point, two parallel lists: (client key, last sequence number, rejections), and outcomes.
         self.acknowledgements: defaultdict[int, tuple[list[tuple[int, int, list[tuple[int, str]]]], list[Outcome]]]
         self.acknowledgements = defaultdict(lambda: ([], []))
 
     def new_tokens(self, waiting: list[Waiting]) -> range:
-        """Allocate a delivery id for each group of publications.
-
-        Connection points echo the id to confirm receipt.
-        """
+        """Allocate a delivery token for each run. Connection points echo the token to confirm receipt."""
         tokens = self.allocate(len(waiting))
         self.tokens.update(zip(tokens, waiting, strict=True))
         return tokens
 
     def allocate(self, count: int) -> range:
-        """Return unused delivery ids, which the caller tracks."""
+        """Return unused delivery tokens, which the caller tracks."""
         tokens = range(self._next_token, self._next_token + count)
         self._next_token = tokens.stop
         return tokens
@@ -62,7 +60,7 @@ class Settlement:
             outcomes.append(outcome)
 
     def delivered(self, tokens: list[int]) -> Iterator[Waiting]:
-        """Record confirmed delivery ids (tokens), and yield the publications that `settle` can now acknowledge."""
+        """Record confirmed delivery tokens, and yield the publications that `settle` can now acknowledge."""
         for token in tokens:
             waiting = self.tokens.get(token)
             if waiting is None:
@@ -100,7 +98,7 @@ class Settlement:
         outcome: Outcome = (0, 0, 0)
         while publisher.pending and not publisher.pending[0].waits:
             done = publisher.pending.pop(0)
-            if previous is not None and previous.client != done.client:
+            if previous is not None and previous.client != done.client:  # each session gets its own acknowledgement
                 self._acknowledge(key, publisher, previous, runs, rejected, outcome, handover, out)
                 runs = 0
                 rejected = []
@@ -161,7 +159,7 @@ def settled_before(publisher: Publisher, message: PublisherSettled) -> None:
         pending.waits = 0
         pending.client = message.client
         pending.last = message.upto
-    done[-1].rejected = message.rejected
+    done[-1].rejected = message.rejected  # the message has totals, so only one run may carry them
     done[-1].outcome = message.outcome
 
 

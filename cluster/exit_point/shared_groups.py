@@ -9,8 +9,8 @@ result and may receive it take precedence, because the connection point would dr
 of a split message rank the members alike, so that one member gets the message.
 
 A group with a key (`per`) ranks its members by the publication's key instead, so a key stays with one member for as
-long as the members do. The parts of a divided condition do not compete: each receives the keys in its buckets. While
-a key moves, two parts have its bucket, and both need its readings.
+long as the members do. A *divided* condition runs in several parts, which do not compete: each receives the keys in its
+hash buckets (`rules/keys.py`). While a key moves, two parts have its bucket, and both need its readings.
 
 `keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
 """
@@ -77,17 +77,17 @@ def _choose(
     """Keep one member per shared group in one publication's matches, modifying `clients` in place.
 
     `sharing` holds the clients that belong to a group. `result` holds the attributes if a condition published them.
-    `key_of` returns the publication's key for a member's `per`.
+    `key_of` returns the publication's key for a member's `per`. `draw` is the publication's hash for the ranking.
     """
     groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
-    kept: defaultdict[int, list[int]] = defaultdict(list)
-    keys: dict[str, Key | None] = {}
+    kept: defaultdict[int, list[int]] = defaultdict(list)  # subscription numbers by client
+    keys: dict[str, Key | None] = {}  # by `per`
     for client in sorted(sharing.intersection(clients)):
         for number in unpack(UINT32, clients.pop(client)):
             member = members.get(client << SUBSCRIPTION_BITS | number)
             if member is not None and member.per and member.per not in keys:
                 keys[member.per] = key_of(member.per)
-            if member is not None and member.buckets is None:
+            if member is not None and member.buckets is None:  # it competes within its group
                 groups[member.group].append((client, number, member))
             elif member is None or (member.buckets or 0) & _bucket(keys[member.per]):
                 kept[client].append(number)
@@ -214,6 +214,7 @@ def _seed(run: Run) -> int:
 
 
 def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
+    """Return whether a member is permitted to receive a condition's result, and subscribes to it."""
     if member.result_grant is not None:
         scope, granted = member.result_grant
         if result.get(SCOPE_ATTRIBUTE) != scope and not normal_matches(_granted_form(granted), result):

@@ -26,8 +26,8 @@ class BatchShare:
 
     expect: Collection[int]
     runs: list[Run]
-    count: int
-    results: dict[int, Result] = field(default_factory=dict)
+    count: int  # of publications
+    results: dict[int, Result] = field(default_factory=dict)  # by matcher
 
 
 def combined(shares: list[BatchShare]) -> Iterator[BatchShare]:
@@ -36,13 +36,14 @@ def combined(shares: list[BatchShare]) -> Iterator[BatchShare]:
     members: dict[int, GroupMember] = {}
     total = 0
     for share in shares:
-        size = sum([len(one.payload) + len(one.numbers) for one in share.results.values()])
-        own = members_of(share.results.values())
-        has_changed = any(members.get(number, member) != member for number, member in own.items())
+        size = sum([len(result.payload) + len(result.numbers) for result in share.results.values()])
+        share_members = members_of(share.results.values())
+        # A combined result has only one state for each member of a shared group, so a change starts a new one.
+        has_changed = any(members.get(number, member) != member for number, member in share_members.items())
         if group and (has_changed or total + size > COMBINED_BYTES or len(share.expect) != len(group[0].expect)):
             yield _concatenated(group)
             group, total, members = [], 0, {}
-        members |= own
+        members |= share_members
         group.append(share)
         total += size
     if group:

@@ -20,9 +20,9 @@ from cluster.messages import SESSION_BITS, Result, Run, slot_of
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
 
-NOTIFICATIONS_MAX = 256
-MERGED_MAX = 100
-"""Above this many notifications in a batch, numpy merges the matchers' results faster than plain Python."""
+# Above this many notifications in a batch, numpy is faster than plain Python.
+NOTIFICATIONS_MAX = 256  # if one Result's columns can be reused
+MERGED_MAX = 100  # otherwise
 
 _count = attrgetter("count")
 
@@ -32,9 +32,10 @@ def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[i
     size = sum([len(answer.matches) for answer in answers]) // 4
     if size > NOTIFICATIONS_MAX:
         return None
+    # Columns can be reused only if nothing must be removed. With `output.all`, they include unmatched publications.
     if len(answers) == 1 and not (skipped or answers[0].members or 0 in unpack(UINT32, answers[0].notifications)):
         clients = unpack(UINT64, answers[0].clients)
-        if min(clients) >> SESSION_BITS == max(clients) >> SESSION_BITS:
+        if min(clients) >> SESSION_BITS == max(clients) >> SESSION_BITS:  # all at one connection point
             (hits,) = answers
             matched, run, sequence = _located(runs, unpack(UINT32, hits.matched))
             columns = (run, sequence, hits.lengths, hits.payload, *_by_client(hits, clients))
@@ -101,7 +102,7 @@ def _located(runs: list[Run], positions: list[int]) -> tuple[dict[int, int], byt
 
 def _by_client(hits: Result, clients: list[int]) -> tuple[bytes, bytes, bytes, bytes, bytes]:
     """Regroup one matcher's matches by client instead of by publication, as packed arrays for a Deliver message."""
-    if clients.count(clients[0]) == len(clients):
+    if clients.count(clients[0]) == len(clients):  # only one client
         session, count = pack(UINT32, [clients[0] & SESSION_MASK]), pack(UINT32, [len(clients)])
         return session, count, pack(UINT32, range(len(clients))), hits.matches, hits.numbers
     counts = Counter(sorted(clients))

@@ -39,14 +39,14 @@ class Written:
     def __init__(self, *, has_store: bool = False) -> None:
         self.has_store = has_store
         self._marks = WrittenMarks()  # as of the last recovery, for publishers that have not passed them
-        self._number = 0
+        self._number = 0  # the number of the last write that was requested
         self._synced = 0  # the number of the last write that is durable
-        self.state = OutputState(0, 0, 0, 0, False, 0)
+        self.state = OutputState(rows=0, segments=0, bytes=0, errors=0, full=False, pending=0)
         # Both queues hold (number of the write, acknowledgement, sequence numbers to reject if the write fails).
         self._waiting: deque[tuple[int, Waiting, list[int]]] = deque()
         self._owed: deque[tuple[int, Waiting, list[int]]] = deque()  # apart, because each failure scans `_waiting`
-        self._queues_at: dict[int, frozenset[int]] = {}
-        self._queues: frozenset[int] = frozenset()
+        self._queues_at: dict[int, frozenset[int]] = {}  # by connection point; see `set_queues`
+        self._queues: frozenset[int] = frozenset()  # the union of those
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
 
     def gauges(self) -> dict[str, int]:
@@ -145,7 +145,7 @@ class Written:
                     skip,
                     run.time_us,
                     run.published_us,
-                    publisher.covered + 1,
+                    publisher.covered + 1,  # `since`: the start of the unmatched gap before this run
                     run.settled,
                 )
             )
@@ -230,6 +230,7 @@ class Written:
         for number, waiting, sequences in self._waiting:
             if number == event.number:
                 key, _, pending = waiting
+                # `event.owed` has (publisher, instance, last sequence) of the runs whose rows were kept.
                 if not any(owed[:2] == key[:2] and owed[2] == pending.last for owed in event.owed):
                     pending.rejected += [(sequence, event.reason) for sequence in sequences]
                     self.counters["output_overloaded"] += len(sequences)

@@ -41,30 +41,31 @@ def answer(
     if not run_count and not send_all:
         return 0, NOTHING
     count, payload = batch.count, batch.payload
-    most = count if send_all else min(count, run_count)
+    publications_max = count if send_all else min(count, run_count)
     size = len(payload)
-    words = HEAD + run_count + (3 * most + run_count + hits.count + 1) // 2 + size // 8 + 1
+    # `kernel/answering.py` describes the columns. Two 32-bit values fit into a word.
+    words = HEAD + run_count + (3 * publications_max + run_count + hits.count + 1) // 2 + size // 8 + 1
     memory = Memory(words) if buffer is None else buffer.take(words)
-    wanted = struct.pack(f"<{3 + len(ranges)}q", send_all, (1 << bits) - 1, len(ranges) // 2, *ranges)
-    kernels.answer(payload, batch.lengths, batch.at, hits.head(), wanted, memory.at)
-    matched, written, clients, numbers, octets = memory.words[:HEAD].tolist()
+    request = struct.pack(f"<{3 + len(ranges)}q", send_all, (1 << bits) - 1, len(ranges) // 2, *ranges)
+    kernels.answer(payload, batch.lengths, batch.at, hits.head(), request, memory.at)
+    matched, written, clients, numbers, payload_bytes = memory.words[:HEAD].tolist()
     if not written:
         return 0, NOTHING
-    cut = memory.octets
+    output = memory.octets
     at_clients = 8 * HEAD
     at_publications = at_clients + 8 * run_count
-    at_notifications = at_publications + 4 * most
-    at_lengths = at_notifications + 4 * most
-    at_matches = at_lengths + 4 * most
+    at_notifications = at_publications + 4 * publications_max
+    at_lengths = at_notifications + 4 * publications_max
+    at_matches = at_lengths + 4 * publications_max
     at_numbers = at_matches + 4 * run_count
     at_payload = at_numbers + 4 * hits.count
     return matched, (
-        cut[at_publications : at_publications + 4 * written].tobytes(),
-        cut[at_notifications : at_notifications + 4 * written].tobytes(),
-        cut[at_clients : at_clients + 8 * clients].tobytes(),
-        cut[at_matches : at_matches + 4 * clients].tobytes(),
-        cut[at_numbers : at_numbers + 4 * numbers].tobytes(),
-        cut[at_lengths : at_lengths + 4 * written].tobytes(),
+        output[at_publications : at_publications + 4 * written].tobytes(),
+        output[at_notifications : at_notifications + 4 * written].tobytes(),
+        output[at_clients : at_clients + 8 * clients].tobytes(),
+        output[at_matches : at_matches + 4 * clients].tobytes(),
+        output[at_numbers : at_numbers + 4 * numbers].tobytes(),
+        output[at_lengths : at_lengths + 4 * written].tobytes(),
         # The kernel skips the copy if the result contains the whole payload.
-        payload if octets == size else cut[at_payload : at_payload + octets].tobytes(),
+        payload if payload_bytes == size else output[at_payload : at_payload + payload_bytes].tobytes(),
     )

@@ -88,14 +88,8 @@ class DecodedBatch:
         memory = self._memory = Memory(words) if buffer is None else buffer.take(words)
         self.at = memory.at
         """The memory address of the parsed publications (see `walk.walk`), valid while this object is alive."""
-        refused = kernels.walk(
-            payload,
-            size if attributes >= 0 else -1,
-            lengths,
-            count,
-            limits.packed,
-            memory.at,
-        )
+        # If counting has found wrong lengths, no entries were allocated. A size of -1 makes `walk` fail at once.
+        refused = kernels.walk(payload, size if attributes >= 0 else -1, lengths, count, limits.packed, memory.at)
         if refused < 0:
             raise ValueError(f"the lengths of {count} publications do not add up to {size} bytes")
         self.rejected: list[tuple[int, str]] = []
@@ -103,7 +97,7 @@ class DecodedBatch:
         if refused:
             # A faulty publisher usually repeats the same mistake, so format each message only once.
             texts: dict[tuple[int, bytes], str] = {}
-            places = memory.words[2 * count + 3 : 3 * count + 3].tolist()
+            places = memory.words[2 * count + 3 : 3 * count + 3].tolist()  # where each faulty name is in the payload
             for index, reason in enumerate(self._reasons()):
                 if reason:
                     offset, length = places[index] & 0xFFFFFFFF, places[index] >> 32

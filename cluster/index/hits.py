@@ -26,7 +26,7 @@ class Hits:
     subscription: npt.NDArray[np.uint64]
     runs: npt.NDArray[np.int64]
     """One row for each publication and client with matches: (publication, client, index of the first match)."""
-    count: int
+    count: int  # of hits
     run_count: int
 
     def __init__(self, subscription: npt.NDArray[np.uint64], runs: npt.NDArray[np.int64]) -> None:
@@ -129,6 +129,6 @@ def joined(parts: Sequence[Hits]) -> Hits:
     first = 0
     runs = []
     for part in parts:
-        runs.append(part.runs + np.array((0, 0, first)))
+        runs.append(part.runs + np.array((0, 0, first)))  # shift the index of the first match
         first += part.count
     return Hits(np.concatenate([part.subscription for part in parts]), np.concatenate(runs))

@@ -29,7 +29,7 @@ from cluster.language.normal import NUMBER, Kinds, NormalForm
 _SIGN = 1 << 63
 _MODULUS = 1 << 64
 _FOLD_UNITS = 512
-_ROWS_MIN = 256
+_ROWS_MIN = 256  # spare capacity of a result buffer, in hits
 _TRIM_EVERY = 1024  # removals between two releases of unused pages
 
 
@@ -40,10 +40,10 @@ class Index:
         self._map = layout.reserve()
         self._view = np.frombuffer(self._map, dtype=np.int64)
         self._m = address(self._view)
-        self._rows_per_publication = 4.0
+        self._rows_per_publication = 4.0  # a moving average of the hits, which sizes the result buffer
         self._removals = 0
         self._exact: dict[int, ExactFilter] = {}  # by subscription
-        self._touched: dict[int, int] = {}
+        self._touched: dict[int, int] = {}  # by a region's start: how many of its bytes may occupy memory
         for index, size in enumerate(layout.POOL_SIZES):
             self._set(layout.H_POOL_BYTES + 8 * index, size)
         self._map[layout.H_WEIGHT : layout.H_WEIGHT + 8] = struct.pack("<d", 1.0)
@@ -70,7 +70,7 @@ class Index:
         size = len(normal_form)
         if size > layout.ENCODED_BYTES:
             raise ValueError(f"a normal form of {size} bytes is larger than {layout.ENCODED_BYTES}")
-        if subscription >= _SIGN:
+        if subscription >= _SIGN:  # the compiled code takes signed integers
             subscription -= _MODULUS
         outcome = kernels.add(self._m, subscription, client, normal_form, size)
         if outcome != outcomes.PACKED:
@@ -91,7 +91,7 @@ class Index:
         if not 0 <= subscription < _MODULUS:
             return False
         self._exact.pop(subscription, None)
-        if subscription >= _SIGN:
+        if subscription >= _SIGN:  # the compiled code takes signed integers
             subscription -= _MODULUS
         if not kernels.remove(self._m, subscription):
             return False
@@ -111,7 +111,7 @@ class Index:
         rows = _ROWS_MIN + int(1.125 * self._rows_per_publication * count)
         parts: list[Hits] = []
         first = 0
-        while True:
+        while True:  # if the buffer fills up, continue from publication `first` in a larger one
             # Each row needs 8 bytes for an id and 24 for a run. Untouched pages cost no memory.
             words = HEAD + 4 * rows
             memory = Memory(words) if buffer is None or parts else buffer.take(words)
@@ -162,6 +162,7 @@ class Index:
             sized.append((region, 4 * conjunctions))
         for region in (layout.C_LEAF, layout.C_RECORD):
             sized.append((region, 8 * conjunctions))
+        # A leaf of the order has 256 positions (`order.LEAF`). `layout.py` gives the item size of each region.
         for region in (layout.O_SUBSCRIPTION, layout.O_CLIENT):
             sized.append((region, 8 * 256 * leaves))
         sized.append((layout.O_FIRST, 4 * 256 * leaves))
@@ -201,19 +202,19 @@ class Index:
     def _trim(self) -> bool:
         """Release some unused pages at the regions' ends to the operating system. Return whether any were released."""
         more = False
-        for start, end in self._regions():
-            before = self._touched.get(start, 0)
-            if end > before:
-                self._touched[start] = end
-            elif before - end > max(end // 4, 1 << 16):
-                cut = -(-(start + end) // mmap.PAGESIZE) * mmap.PAGESIZE
-                length = start + before - cut
+        for start, used in self._regions():
+            touched = self._touched.get(start, 0)
+            if used > touched:
+                self._touched[start] = used
+            elif touched - used > max(used // 4, 1 << 16):
+                used_end = -(-(start + used) // mmap.PAGESIZE) * mmap.PAGESIZE
+                length = start + touched - used_end
                 # Release at most 8 MiB at a time, from the far end, to avoid a long pause.
                 length = min(length, 8 << 20) // mmap.PAGESIZE * mmap.PAGESIZE
-                far = -(-(start + before) // mmap.PAGESIZE) * mmap.PAGESIZE
+                touched_end = -(-(start + touched) // mmap.PAGESIZE) * mmap.PAGESIZE
                 if length:
-                    self._map.madvise(mmap.MADV_DONTNEED, far - length, length)
-                    self._touched[start] = before - length
+                    self._map.madvise(mmap.MADV_DONTNEED, touched_end - length, length)
+                    self._touched[start] = touched - length
                     more = True
         return more
 

@@ -39,7 +39,7 @@ def approximated(encoded: bytes) -> tuple[bytes, ExactFilter | None]:
     if wider == form:
         return encoded, None
     areas = [area_of(atom.area) for atoms in form for atom in atoms if isinstance(atom, InPolygon)]
-    return encode_normal(wider if all(wider) else ((),)), (form, areas)
+    return encode_normal(wider if all(wider) else ((),)), (form, areas)  # an empty conjunction matches everything
 
 
 def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -> Hits:
@@ -52,7 +52,7 @@ def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -
         return hits
     starts = [0, *accumulate(np.frombuffer(batch.lengths, "<u4").tolist())]
     kept = np.ones(hits.count, np.bool_)
-    decoded = -1
+    decoded = -1  # the index of the publication in `attributes`; none yet
     attributes: dict[str, Any] = {}
     for hit, (publication, subscription) in enumerate(zip(hits.publication.tolist(), subscriptions, strict=True)):
         if subscription in filters:

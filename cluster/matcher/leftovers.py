@@ -18,8 +18,8 @@ class Leftovers:
     """The subscriptions that a matcher has yet to remove from its index, by key group."""
 
     def __init__(self) -> None:
-        self._groups: dict[int, dict[int, None]] = {}
-        self._urgent: set[int] = set()
+        self._groups: dict[int, dict[int, None]] = {}  # each inner dict is an ordered set of subscriptions
+        self._urgent: set[int] = set()  # key groups
         self._size = 0
 
     def __len__(self) -> int:

@@ -86,7 +86,7 @@ if TYPE_CHECKING:
     from cluster.index import Hits
     from cluster.index.answers import Columns
 
-SWEEP_ENTRIES = 100
+SWEEP_ENTRIES = 100  # urgent leftovers removed per step
 SWEEP_US = 9
 """The approximate time, in microseconds, to remove one subscription from the index."""
 SWEEP_BYTES = 300
@@ -109,11 +109,7 @@ class Matcher:
         self._limits = BatchLimits(limits.attributes, limits.name_bytes, limits.string_bytes)
         self._output_all = config.output.all
         self.index = Index()
-        self._buffers = (
-            ReusableBuffer(),
-            ReusableBuffer(),
-            ReusableBuffer(),
-        )  # reused for each batch, its hits and its result
+        self._buffers = (ReusableBuffer(), ReusableBuffer(), ReusableBuffer())  # for a batch, its hits and its result
         self.busiest = Busiest()
         self.recent_attributes = RecentAttributes()
         self.table = SubscriptionTable()
@@ -368,7 +364,7 @@ class Matcher:
     def _only_mine(self, epoch: int, copy: int, hits: Hits) -> Hits:
         """Filter out the matches of subscriptions that this matcher does not own.
 
-        Ownership is that of cluster view `epoch` and replica set `copy`.
+        Ownership is that of cluster view `epoch` and matcher copy `copy`.
         """
         assert self._view is not None, "a publication before a view"
         view = self._view
@@ -402,10 +398,10 @@ class Matcher:
         members = self._members_among(hits) if self._members else None
         out: list[Instruction] = []
         for part in _parts(batch, publications):
-            matched, found = self._answer(publications, hits, part.ranges, send_all)
+            matched, columns = self._answer(publications, hits, part.ranges, send_all)
             counters["matched"] += matched
             result = Result(
-                batch.epoch, batch.expect, access_point.slot, part.sequence, part.runs, part.rejected, *found, members
+                batch.epoch, batch.expect, access_point.slot, part.sequence, part.runs, part.rejected, *columns, members
             )
             out.append(Send(Peer(EXIT_POINT, part.exit_point), result))
         return out

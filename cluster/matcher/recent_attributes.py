@@ -28,8 +28,8 @@ class RecentAttributes:
     """The attribute names and types in one matcher's sample of recent publications. Old samples are forgotten."""
 
     def __init__(self) -> None:
-        self._present = Seen()
-        self._former = Seen()
+        self._present = Seen()  # the half of the sample that is being filled
+        self._former = Seen()  # the previous half
         self._batches = self._since_tick = 0
         self.is_due = True
         """Whether the next batch should be sampled."""
@@ -46,10 +46,10 @@ class RecentAttributes:
         takes_all = count <= (ALL if looked_at < ALL else PER_BATCH)
         step = 1 if takes_all else max(-(-count // PER_BATCH), min(count, STEP_LEAST))
         # Vary the starting index, so that periodic patterns in the input do not bias the sample.
-        chosen = range(self._batches * 7919 % step, count, step)
+        chosen = range(self._batches * 7919 % step, count, step)  # 7919 is an arbitrary prime
         self._since_tick += len(chosen)
         self.is_due = looked_at < ALL or self._since_tick < PER_TICK
-        begin = at = 0
+        begin = at = 0  # `begin` is the byte offset of publication `at`
         for place in chosen:
             begin += sum(sizes[at:place])
             at = place

@@ -17,7 +17,7 @@ class SubscriptionTable:
     def __init__(self) -> None:
         self._groups: list[dict[int, SubscriptionChange]] = [{} for _ in range(KEY_GROUPS)]
         self._size = 0
-        self.form_bytes = 0
+        self.form_bytes = 0  # the total size of the encoded filters
 
     def __len__(self) -> int:
         return self._size

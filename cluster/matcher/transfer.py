@@ -54,21 +54,18 @@ EARNED_US, EARNED_US_MOST = 4, 20_000
 An overloaded matcher gets few steps. With a fixed budget it would hand over key groups slowest when it most needs
 relief.
 """
+# Sending or applying (taking) a subscription costs about *_US microseconds, plus one for every *_BYTES_PER_US bytes.
 SEND_US = 3
 SEND_BYTES_PER_US = 100
 TAKE_US = 7
 TAKE_BYTES_PER_US = 10
-"""The bytes of a received subscription that a matcher applies per microsecond, as an estimate.
-
-Sending or applying a subscription costs the fixed *_US, plus one microsecond per *_BYTES_PER_US bytes.
-"""
 WINDOW_ENTRIES = 4096
 ACK_ENTRIES = 256
 """The number of transferred subscriptions that a matcher acknowledges at once.
 
 An acknowledgement costs as much as ten subscriptions.
 """
-CHUNK_ENTRIES = 256
+CHUNK_ENTRIES = 256  # subscriptions per GroupCopy message
 
 _ENCODER = msgspec.msgpack.Encoder()
 
@@ -108,7 +105,7 @@ class OutgoingGroups:
     tallies: dict[int, GroupTally] = field(default_factory=dict)
     in_flight: int = 0
     """Number of subscriptions sent but not yet acknowledged."""
-    ended: bool = False
+    ended: bool = False  # whether GroupsEnd was sent
 
     @property
     def walked(self) -> bool:
@@ -149,15 +146,15 @@ class GroupTransfer:
         self._table = table
         self._leftovers = leftovers
         self._apply = apply
-        self._unmarked = set(view.access_points)
-        self._begun = False
-        self._reported = False
+        self._unmarked = set(view.access_points)  # the access points whose Mark has not arrived
+        self._begun = False  # whether any Mark has arrived
+        self._reported = False  # whether Ready or Failed was sent
         self._earned_us = 0
-        self._departures: dict[int, OutgoingGroups] = {}
-        self._arrivals: dict[int, IncomingGroups] = {}
+        self._departures: dict[int, OutgoingGroups] = {}  # by target matcher
+        self._arrivals: dict[int, IncomingGroups] = {}  # by source matcher
         self.targets: dict[int, list[int]] = {}  # outgoing key group -> target matchers
         self.sources: dict[int, int] = {}  # incoming key group -> source matcher
-        self.lost: list[int] = np.flatnonzero(view.held_by(slot) & ~after.held_by(slot)).tolist()
+        self.lost: list[int] = np.flatnonzero(view.held_by(slot) & ~after.held_by(slot)).tolist()  # key groups given up
         self.entries = self.bytes = 0  # totals received
         self.sent_on = 0  # changes forwarded after the snapshot began
         for group, source, target in group_moves(view.owners, after.owners):
@@ -227,21 +224,21 @@ class GroupTransfer:
         `spent_us` is the part of the step's budget that the caller has already used.
         """
         out: list[Instruction] = []
-        left = STEP_US + self._earned_us - spent_us
+        budget_us = STEP_US + self._earned_us - spent_us
         self._earned_us = 0
         if self._begun:
             for target, departure in self._departures.items():
-                left = self._walk(target, departure, left, out)
+                budget_us = self._walk(target, departure, budget_us, out)
         for source, arrival in self._arrivals.items():
-            left = self._take(source, arrival, left, out)
+            budget_us = self._take(source, arrival, budget_us, out)
         self._finish(out)
-        return out, left <= 0
+        return out, budget_us <= 0
 
-    def _walk(self, target: int, departure: OutgoingGroups, left: int, out: list[Instruction]) -> int:
+    def _walk(self, target: int, departure: OutgoingGroups, budget_us: int, out: list[Instruction]) -> int:
         chunk: list[SubscriptionChange] = []
         rows = self._table.rows_of(departure.walking)
         gone = self._leftovers.of(departure.walking)
-        while left > 0 and departure.in_flight + len(chunk) < WINDOW_ENTRIES:
+        while budget_us > 0 and departure.in_flight + len(chunk) < WINDOW_ENTRIES:
             if not departure.subscriptions:
                 if not departure.groups:
                     break
@@ -255,13 +252,13 @@ class GroupTransfer:
             if row is None or subscription in gone:
                 continue  # awaiting removal, or already removed by a change that the target also receives
             chunk.append(row)
-            left -= SEND_US + row.size // SEND_BYTES_PER_US
+            budget_us -= SEND_US + row.size // SEND_BYTES_PER_US
             if len(chunk) == CHUNK_ENTRIES:
                 out.append(self._send(target, chunk))
                 chunk = []
         if chunk:
             out.append(self._send(target, chunk))
-        return left
+        return budget_us
 
     def _send(self, target: int, entries: list[SubscriptionChange]) -> Instruction:
         departure = self._departures[target]
@@ -269,18 +266,18 @@ class GroupTransfer:
         departure.in_flight += len(entries)
         return Send(Peer(MATCHER, target), GroupCopy(self.after.epoch, entries))
 
-    def _take(self, source: int, arrival: IncomingGroups, left: int, out: list[Instruction]) -> int:
+    def _take(self, source: int, arrival: IncomingGroups, budget_us: int, out: list[Instruction]) -> int:
         count = 0
-        while left > 0 and arrival.entries:
+        while budget_us > 0 and arrival.entries:
             entry, group = arrival.entries.popleft()
             self._apply(entry, group)
-            left -= TAKE_US + entry.size // TAKE_BYTES_PER_US
+            budget_us -= TAKE_US + entry.size // TAKE_BYTES_PER_US
             count += 1
         arrival.unacknowledged += count
         if arrival.unacknowledged >= ACK_ENTRIES:
             out.append(Send(Peer(MATCHER, source), GroupsTaken(self.after.epoch, arrival.unacknowledged)))
             arrival.unacknowledged = 0
-        return left
+        return budget_us
 
     def _finish(self, out: list[Instruction]) -> None:
         """Send checksums to each finished receiver, and report readiness once all received data is verified."""

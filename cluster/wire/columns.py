@@ -25,7 +25,7 @@ U64 = np.dtype("<u8")
 
 Column = NDArray[Any]
 
-MASK_PAGE = 4096
+MASK_PAGE = 4096  # see `mask_with`
 
 
 def u16(data: bytes) -> Column:
@@ -84,7 +84,7 @@ def gather(payload: bytes | memoryview, offsets: Column, chosen: Column) -> byte
     return b"".join([payload[begin:end] for begin, end in zip(begins, ends, strict=True)])
 
 
-UINT32, UINT64 = "I", "Q"
+UINT32, UINT64 = "I", "Q"  # type codes of `array`, for `pack` and `unpack`
 
 assert sys.byteorder == "little", "columns are little-endian, and so must the machine be"
 assert array(UINT32).itemsize == 4, "a column of uint32 is an array of unsigned ints"
@@ -107,7 +107,7 @@ def cut(payload: bytes, lengths: list[int]) -> list[bytes]:
 
 def pick(payload: bytes, lengths: bytes, chosen: Column) -> list[bytes]:
     """Return the slices of `payload` at the indices `chosen`, given all slice lengths as a uint32 column."""
-    if 3 * len(chosen) < len(lengths) // 4:
+    if 3 * len(chosen) < len(lengths) // 4:  # under a third is chosen, so slice only those
         offsets = starts(u32(lengths))
         bounds = zip(offsets.take(chosen).tolist(), offsets.take(chosen + 1).tolist(), strict=True)
         return [payload[begin:end] for begin, end in bounds]

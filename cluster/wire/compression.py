@@ -12,7 +12,7 @@ from cluster.errors import CodecError
 from cluster.wire.codec import decode_client_frame, encode_frame
 from cluster.wire.frames import Compressed, Publish
 
-_RAW_STREAM = -15
+_RAW_STREAM = -15  # zlib's `wbits` for a 32 KiB window without a header or checksum
 _FLUSH = b"\x00\x00\xff\xff"
 _LEVEL = 3
 """Higher levels take twice the time for a few percent."""

@@ -26,11 +26,11 @@ from msgspec import Meta
 CONTENT = "\0content"
 
 _PACKED = CONTENT.encode()
-_PLAIN, _RETAINED, BINARY, PROPERTIES = 0x40, 1, 2, 4
+_PLAIN, _RETAINED, BINARY, PROPERTIES = 0x40, 1, 2, 4  # bits of the flags character; _PLAIN is always set
 CONTINUED = f"{CONTENT}1"
 PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
 """Maps the two-character header of the common case (UTF-8 payload, no properties) to (qos, retain)."""
-ABOUT_HEADS = tuple(chr(_PLAIN | PROPERTIES | marks) + '{"about":' for marks in range(4))
+ABOUT_HEADS = tuple(chr(_PLAIN | PROPERTIES | flags) + '{"about":' for flags in range(4))
 """What follows the QoS in a content that has `about`."""
 
 NOT_IN_TEXT = "\x00-\x1f\x7f-\x9f\ufdd0-\ufdef" + "".join(
@@ -90,16 +90,17 @@ def payload_attributes(
     payload: bytes, qos: int, retain: bool, string_bytes: int, properties: str = ""
 ) -> dict[str, str]:
     """Like `content_attributes`, but from separate fields. `properties` is JSON, or "" for none."""
-    marks = _PLAIN | _RETAINED if retain else _PLAIN
+    flags = _PLAIN | _RETAINED if retain else _PLAIN
     try:
         text = payload.decode()
     except UnicodeDecodeError:
         text = b64encode(payload).decode()
-        marks |= BINARY
+        flags |= BINARY
     if properties:
-        marks |= PROPERTIES
+        flags |= PROPERTIES
         text = f"{properties}\n{text}"
-    text = "012"[qos] + chr(marks) + text
+    text = "012"[qos] + chr(flags) + text
+    # A character takes at most four bytes, so the text need not be encoded to check its size.
     if 4 * len(text) <= string_bytes or (text.isascii() and len(text) <= string_bytes):
         return {CONTENT: text}
     step = string_bytes if text.isascii() else max(string_bytes // 4, 1)
@@ -117,13 +118,13 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
         text = f"{text}{more}"
         number += 1
     try:
-        qos, marks, text = int(text[0]), ord(text[1]), text[2:]
+        qos, flags, text = int(text[0]), ord(text[1]), text[2:]
         content = Content()
-        if marks & PROPERTIES:
+        if flags & PROPERTIES:
             written, _, text = text.partition("\n")
             content = _decode_properties(written)
-        payload = b64decode(text) if marks & BINARY else text.encode()
-        return msgspec.structs.replace(content, payload=payload, qos=min(qos, 2), retain=bool(marks & _RETAINED))
+        payload = b64decode(text) if flags & BINARY else text.encode()
+        return msgspec.structs.replace(content, payload=payload, qos=min(qos, 2), retain=bool(flags & _RETAINED))
     except (ValueError, IndexError, TypeError, RecursionError):
         return None
 
@@ -133,7 +134,7 @@ def about_of(attributes: Mapping[str, Any]) -> About | None:
     text = attributes.get(CONTENT)
     if type(text) is not str or not text.startswith(ABOUT_HEADS, 1):
         return None
-    content = take_content({**attributes, CONTENT: f"0{text[1:]}"})
+    content = take_content({**attributes, CONTENT: f"0{text[1:]}"})  # the QoS may be "-"
     return content.about if content else None
 
 
@@ -147,4 +148,4 @@ def payload_fields(payload: bytes | None) -> dict[str, str]:
 
 def has_content(publication: bytes) -> bool:
     """Return whether an encoded publication has content attributes, in constant time."""
-    return publication.find(_PACKED, 0, len(_PACKED) + 6) > 0
+    return publication.find(_PACKED, 0, len(_PACKED) + 6) > 0  # the map and name headers take up to 6 bytes

@@ -22,7 +22,7 @@ class Letter(msgspec.Struct, omit_defaults=True):
     """One line of a dead-letter file."""
 
     client_id: str
-    position: int
+    position: int  # in the durable session's queue
     reason: str
     publisher: str
     sequence: Unsigned
@@ -32,7 +32,7 @@ class Letter(msgspec.Struct, omit_defaults=True):
     error: str = ""
     subscriptions: list[int] = msgspec.field(default_factory=list)
     attributes: dict[str, bool | int | float | str | None] = msgspec.field(default_factory=dict)
-    facts: dict[str, Any] | None = None
+    facts: dict[str, Any] | None = None  # the fields of `Facts`, if this is a rule's result
 
     def __post_init__(self) -> None:
         self.rule_facts  # noqa: B018  validates them
@@ -56,11 +56,11 @@ def fair_share(lines: Sequence[bytes], limit_bytes: int) -> list[bytes]:
     for index, line in reversed(list(enumerate(lines))):
         client = line[: line.find(AFTER_CLIENT_ID) + 1]
         depths[index] = sizes[client] = sizes[client] + len(line) + 1
-    kept = [
-        index
-        for index in sorted(depths, key=depths.__getitem__)
-        if (limit_bytes := limit_bytes - len(lines[index]) - 1) >= 0
-    ]
+    kept = []
+    for index in sorted(depths, key=depths.__getitem__):  # every client's newest lines come first
+        limit_bytes -= len(lines[index]) + 1  # with its newline
+        if limit_bytes >= 0:
+            kept.append(index)
     return [lines[index] for index in sorted(kept)]
 
 
@@ -70,12 +70,12 @@ def pending_letters(lines: Iterable[bytes]) -> list[bytes]:
     resent = set()
     for line in lines:
         try:
-            one = msgspec.json.decode(line, type=Letter)
+            letter = msgspec.json.decode(line, type=Letter)
         except msgspec.DecodeError:
-            pending[line] = line
+            pending[line] = line  # an unreadable line is kept
             continue
-        key = one.client_id, one.position, one.publisher, one.sequence, one.time_us
-        if one.reason == RESENT:
+        key = letter.client_id, letter.position, letter.publisher, letter.sequence, letter.time_us
+        if letter.reason == RESENT:
             resent.add(key)
         else:
             pending[key] = line

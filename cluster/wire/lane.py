@@ -68,18 +68,18 @@ class Lane:
         self.connected = False
         # Send side: sequence numbers up to `_acknowledged` are confirmed, then come `_flight` and `_backlog`.
         self._acknowledged = 0
-        self._flight: deque[bytes] = deque()
+        self._flight: deque[bytes] = deque()  # sent, but not acknowledged
         self._flight_bytes = 0
         self._backlog: deque[bytes] = deque()
         self._backlog_bytes = 0
         self._out: list[bytes] = []
-        self._progress_ms: int | None = None
+        self._progress_ms: int | None = None  # when the retransmission timer started; None until the next tick
         self._least: tuple[int, int] | None = None  # minimum (messages, bytes) buffered after an ACK
         # Receive side: messages up to `_received` were delivered, and those up to `_ack_sent` were acknowledged.
         self._received = 0
         self._ack_sent = 0
         self._bytes_since_ack = 0
-        self._received_at_tick = 0
+        self._received_at_tick = 0  # shows whether a message has arrived since the previous tick
         self._ack_due_ms = 0
         self.duplicates = 0
         self.resent = 0

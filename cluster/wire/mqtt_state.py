@@ -78,7 +78,7 @@ class MqttState(msgspec.Struct, array_like=True):
     """If a move or a stop has ended that connection: how long the will and the session's expiry wait at least."""
 
     def returned(self, instance: int | None) -> None:
-        """End the hold. The will is dropped, unless its own connection continues."""
+        """End `will_hold_s`, because the client is back. A held will is dropped unless its connection continues."""
         if self.will_hold_s and instance != self.instance:
             self.will = None
         self.will_hold_s = 0

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from cluster.errors import CodecError
 
-TEXT, BINARY = b"PROXY ", b"\r\n\r\n\x00\r\nQUIT\n"
-TEXT_BYTES = 107
+TEXT, BINARY = b"PROXY ", b"\r\n\r\n\x00\r\nQUIT\n"  # the signatures of versions 1 and 2
+TEXT_BYTES = 107  # maximum size of a version 1 header
 HEADER_BYTES = 4096
 """Maximum size of a version 2 header. The addresses take at most 52 bytes, and optional fields the rest."""
 UNLISTED = "a PROXY header, but the sender is not listed in client_port.proxies"
@@ -23,8 +23,8 @@ UNLISTED = "a PROXY header, but the sender is not listed in client_port.proxies"
 NO_ADDRESS = TEXT + b"UNKNOWN\r\n"
 """The header of a connection that is made on nobody's behalf."""
 
-_FIXED = struct.Struct("!12sBBH")
-_LOCAL, _PROXY = 0x20, 0x21
+_FIXED = struct.Struct("!12sBBH")  # signature, version and command, family and protocol, length of the rest
+_LOCAL, _PROXY = 0x20, 0x21  # version 2 commands: the proxy's own connection, and a client's
 _ADDRESS_BYTES = {0x11: 4, 0x21: 16}
 """The size of one address, for TCP over IPv4 and over IPv6."""
 _WITHOUT_ADDRESS = (0x00, 0x31)

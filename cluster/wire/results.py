@@ -15,7 +15,7 @@ from cluster.wire.frames import Facts
 PUBLISHER_PREFIX: Final = "condition/"
 PART_SEPARATOR: Final = "#"
 """Precedes the number of a divided condition's part in a client id. The publisher's name has neither."""
-SHARED_PREFIX: Final = "shared:"
+SHARED_PREFIX: Final = "shared:"  # starts the name of a rule that runs once for several subscriptions
 CLIENT_EVENTS: Final = "$clients"
 """The built-in condition whose results are the connects and disconnects of clients."""
 ACKNOWLEDGER: Final = f"{PUBLISHER_PREFIX}{SHARED_PREFIX}$acknowledged"
@@ -23,7 +23,7 @@ ACKNOWLEDGER: Final = f"{PUBLISHER_PREFIX}{SHARED_PREFIX}$acknowledged"
 
 It is named like a shared rule, so that no ordinary subscriber, rule or sink receives those publications.
 """
-HIDDEN: Final = "\0"
+HIDDEN: Final = "\0"  # starts the name of an attribute that the SDK removes
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
@@ -59,11 +59,11 @@ SEVERITY_ATTRIBUTE: Final = "condition_severity"
 SEVERITIES: Final = ("info", "warning", "critical")
 EXPIRED: Final = {"code": "expired", "reason": "the lifetime is over", "limit": None}
 """The payload of the "ended" result of a subscription or condition whose `lifetime` is over."""
-KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
+KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX  # starts the replacing keys of results; clients may not use it
 
-_KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))
+_KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))  # the values of a key with several attributes
 _FACT_NAMES = (NAME_ATTRIBUTE, "what", "at", "key", "since", "rank", "late", *_KEY_PARTS)
-_RESERVED = {
+_RESERVED = {  # by `_prefix`: for ordinary conditions, and for shared rules
     "": frozenset((SCOPE_ATTRIBUTE, PER_ATTRIBUTE, SEVERITY_ATTRIBUTE, *_FACT_NAMES)),
     HIDDEN: frozenset((SCOPE_ATTRIBUTE, *(HIDDEN + one for one in _FACT_NAMES))),
 }

@@ -23,14 +23,14 @@ import msgspec
 from cluster.wire.content import CONTENT
 from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
 
-WITHDRAWN: Final = "$withdrawn"
-WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN
+WITHDRAWN: Final = "$withdrawn"  # the condition name in a withdrawal notice
+WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN  # its publisher
 WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
-WITHDRAWN_BY: Final = "client"
-REMOVED: Final = "$removed"
-REMOVALS: Final = PUBLISHER_PREFIX + SHARED_PREFIX + REMOVED
+WITHDRAWN_BY: Final = "client"  # its attribute with the id of the withdrawing client
+REMOVED: Final = "$removed"  # starts the value of SHARED_ATTRIBUTE in a removal notice
+REMOVALS: Final = PUBLISHER_PREFIX + SHARED_PREFIX + REMOVED  # its publisher
 REMOVALS_FILTER: Final = f'`{SHARED_ATTRIBUTE}` starts_with "{REMOVED}"'
-_MARK: Final = "\r"
+_MARK: Final = "\r"  # followed by `valid_for_ms`, a space and the key
 
 _decode = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 _encode = msgspec.msgpack.Encoder().encode

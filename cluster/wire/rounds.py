@@ -30,6 +30,7 @@ def packed(runs: Sequence[Run]) -> list[Run]:
     """Return one run that stands for all of `runs` if they are a round of readings, and otherwise `runs`."""
     if len(runs) < PACKED_FROM or not are_readings(runs):
         return list(runs)
+    # The run has no publisher, instance, client or sequence number of its own, and takes the middle reading's time.
     return [Run("", 0, 0, 0, len(runs), runs[len(runs) // 2].time_us, home=runs[0].home, readings=_encode(runs))]
 
 

@@ -79,7 +79,7 @@ class Ranges:
             self._last.insert(place, number)
 
     def add_range(self, first: int, last: int) -> None:
-        low = bisect_left(self._last, first - 1)
+        low = bisect_left(self._last, first - 1)  # the ranges from `low` to before `high` overlap or touch the new one
         high = bisect_right(self._first, last + 1)
         if low < high:
             first, last = min(first, self._first[low]), max(last, self._last[high - 1])
@@ -148,7 +148,7 @@ class Watermarks:
         """
         duplicates: set[int] = set()
         marks = self._upto
-        current: tuple[Any, ...] = ()
+        current: tuple[Any, ...] = ()  # the run whose watermark is cached in `upto`
         key: Key = ("", 0)
         upto = 0
         for place, (run, sequence) in enumerate(zip(of_run, sequences, strict=True)):
@@ -188,7 +188,7 @@ class Watermarks:
                 key = run[:2]
                 if sequences[begin] <= (upto := self._upto.get(key, 0)):
                     duplicates.update(range(begin, bisect_right(sequences, upto, begin, end)))
-                    self.take((run,), (sequences[end - 1],))
+                    self.take((run,), (sequences[end - 1],))  # unlike `raise_to`, this always marks it as active
                 else:
                     self.raise_to(key, sequences[end - 1])
             begin = end

@@ -27,7 +27,7 @@ READINGS: Final = ""
 """The attribute that holds the readings. A line is empty if its reading is withheld."""
 
 _TOPIC: Final = "topic"
-_MAP_16, _EMPTY_NAME, _TEXT_32 = b"\xde", b"\xa0", b"\xdb"
+_MAP_16, _EMPTY_NAME, _TEXT_32 = b"\xde", b"\xa0", b"\xdb"  # msgpack type bytes
 _SIGNATURE: Final = _MAP_16 + _EMPTY_NAME
 _LINES_AT: Final = 9  # after the map header (3 bytes), the empty name (1) and the string header (5)
 _READING_OVERHEAD_BYTES: Final = 32
