@@ -136,7 +136,7 @@ async def _start(
         await asyncio.to_thread(kill_actors)
         new_key(config)
         try:
-            await start_cluster(ray, config, [], fresh, policy, users=None, progress=progress, awaited=[SINKS])
+            await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
         except BaseException:
             await _discard_start(store)
             raise
