@@ -16,10 +16,10 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """The connection's id at the forwarding connection point."""
     data: bytes
     """A msgpack list of frames. An SDK client's frames are still encoded."""
-    ended: bool = False
+    ended: bool = False  # whether the client's connection has closed
     identity: tuple[str, str, str] | None = None
     """The client's address, certificate name and listener. Only a forwarded connection's first message has them."""
-    is_sdk: bool = False
+    is_sdk: bool = False  # false for an MQTT client
     is_full: bool | None = None
     """If not None, the message has no frames, and reports whether the write buffer of the client's socket is full."""
     is_barrier: bool = False
@@ -29,7 +29,7 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
     """Frames for a client that another connection point proxies, to be passed on. `ended` closes the connection."""
 
-    client: int
+    client: int  # as in FromClient
     data: bytes
     """For an MQTT client, a msgpack list of frames. For an SDK client, the bytes to write. May be empty."""
     ended: bool = False

@@ -98,15 +98,15 @@ class RulesTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
 class OfferClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=32, gc=False):
     """Asks the receiver to open a moving MQTT client's clean session. An empty `offer` cancels the move."""
 
-    number: int
+    number: int  # the sender's id for this move, echoed in AboutOffer
     offer: bytes
 
 
 class AboutOffer(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=33, gc=False):
-    """The offered session now gets its notifications, or else the move is over: complete, refused or cancelled."""
+    """The receiver's report on an OfferClient."""
 
     number: int
-    is_held: bool
+    is_held: bool  # true: the session now gets notifications; false: the move is complete, refused or cancelled
 
 
 class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=34, gc=False):

@@ -10,7 +10,7 @@ from typing import NamedTuple, NewType
 
 ClientKey = NewType("ClientKey", int)
 SubscriptionId = NewType("SubscriptionId", int)
-Epoch = NewType("Epoch", int)
+Epoch = NewType("Epoch", int)  # the number of a cluster view
 
 SUBSCRIPTION_BITS = 20
 """Bits of a subscription id that hold the client's subscription number. The client key is in the higher bits."""

@@ -247,7 +247,7 @@ class AdoptOutput(NamedTuple):
 class CutOutput(NamedTuple):
     """Commit all rows that were appended so far to segments, then report OutputCut."""
 
-    token: int
+    token: int  # echoed in OutputCut
     slots: tuple[int, ...]
     """The current exit points if the logs of all other slots must be committed too, otherwise empty."""
     epoch: int = 0
@@ -265,7 +265,7 @@ class ReadPast(NamedTuple):
     offsets: Offsets
     """The first offsets to read."""
     end: Offsets
-    """The offsets at which to stop, which must be those of a cut."""
+    """The offsets at which to stop, which must be those of a cut (see `past.py`)."""
     created_us: int
     """When the cluster was created, or 0. Older rows come first, because their epochs are those of another cluster."""
     size: int

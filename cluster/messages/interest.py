@@ -23,10 +23,10 @@ class AnnouncedSource(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """With `optional` and `is_open`, the arguments of an `Announcement`. The normal form is encoded."""
     optional: list[str]
     is_open: bool
-    lease_ms: int
+    lease_ms: int  # see `Advertise.lease_ms`
     basis: bytes
     """If the source gets a merged filter: an encoded filter that it knows its readings to satisfy. Otherwise empty."""
-    card: bytes
+    card: bytes  # the encoded details that describe the source to clients that list sources
     summarises: bool = False
     """Whether the source is sent the placed reports separately, so that their filters are no interest in it."""
 
@@ -62,8 +62,8 @@ class AskAwake(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
     """Request SourcesAwake as soon as the receiver knows of no sleeping source that a subscription wants."""
 
     token: int
-    form: bytes
-    client_id: str
+    form: bytes  # the subscription's filter, as an encoded normal form
+    client_id: str  # the subscriber
     timeout_ms: int
     """When the receiver may give up. 0 cancels the earlier request with this token."""
 

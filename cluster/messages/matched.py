@@ -45,4 +45,4 @@ class Matched(msgspec.Struct, frozen=True, array_like=True, gc=False):
     epoch: int
     rows: int
     runs: list[MatchedRun]
-    hits: list[MatcherHits]
+    hits: list[MatcherHits]  # one entry per matcher

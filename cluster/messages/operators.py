@@ -37,8 +37,8 @@ class Explain(Message, frozen=True, array_like=True, tag=90, gc=False):
 
     question: int
     """The query id, echoed in the reply."""
-    client: int
-    number: int
+    client: int  # the subscriber's client key (`ids.py`)
+    number: int  # the client's number for the subscription
     publisher: str
     """With `sequence`, identifies the publication. Empty if the query is only about the subscription."""
     sequence: int

@@ -26,7 +26,7 @@ class Cut(Message, frozen=True, array_like=True, tag=150, gc=False):
     """Connection point to exit points: commit everything that has been matched so far. Repeated until answered."""
 
     epoch: int
-    number: int
+    number: int  # the request id, echoed in CutDone
 
 
 class CutBarrier(Message, frozen=True, array_like=True, tag=151, gc=False):

@@ -65,7 +65,7 @@ class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc
     """Access point to each matcher in `expect`: publications to match. A batch is never split or merged in transit."""
 
     epoch: int
-    expect: list[int]
+    expect: list[int]  # the slots of the matchers whose results the exit point must wait for
     sequence: int
     """The sequence number of the batch's first publication.
 
@@ -90,7 +90,7 @@ class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, g
     """
 
     epoch: int
-    expect: list[int]
+    expect: list[int]  # copied from the Batch
     access_point: int
     sequence: int
     """The sequence number of the first publication.

@@ -33,7 +33,7 @@ class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The load that one connection point should give to another."""
 
-    taker: int
+    taker: int  # the slot of the connection point that receives the sessions
     load: float
     single: float
     """The largest load of one session that may move instead, if there are too few smaller ones."""
@@ -53,7 +53,7 @@ class ShedClients(Message, frozen=True, array_like=True, tag=193, gc=False):
 
     number: int
     taker: int
-    address: str
+    address: str  # the taker's address for clients
     count: int
 
 

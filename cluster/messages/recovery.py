@@ -22,7 +22,7 @@ class Recover(Message, frozen=True, array_like=True, tag=70, gc=False):
 
     epoch: int
     members: list[Member]
-    owners: bytes
+    owners: bytes  # see `Install.owners`
     replaced: list[tuple[str, int]]
     """(layer, slot) of the failed processes. Each has a replacement, except matchers whose replica took over."""
 
@@ -58,9 +58,7 @@ class Renew(Message, frozen=True, array_like=True, tag=73, gc=False):
 
 
 class Resume(Message, frozen=True, array_like=True, tag=74, gc=False):
-    """Coordinator to connection points: the recovery is over, so retransmit unacknowledged publications and
-    continue.
-    """
+    """Coordinator to connection points: the recovery is over, so retransmit unacknowledged publications."""
 
     epoch: int
 

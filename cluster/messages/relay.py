@@ -66,7 +66,7 @@ Relayed = (
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
     """A piece (segment) of a message between two connection points, which an access point forwards."""
 
-    sender: int
+    sender: int  # the slot of a connection point, like `receiver`
     sender_incarnation: int
     receiver: int
     receiver_incarnation: int
@@ -74,7 +74,7 @@ class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
     """Whether the segment belongs to the bulk data stream, which is separate from the stream for other messages."""
     acknowledged: int
     """The number of segments that the sender has received in the opposite direction."""
-    number: int
+    number: int  # the segment's sequence number in its stream
     data: bytes
     """Part of an encoded `Relayed` message. Empty if the segment is only an acknowledgement."""
     is_last: bool

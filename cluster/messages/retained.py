@@ -14,7 +14,7 @@ class RetainedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     publisher: str
     instance: int
     sequence: int
-    time_us: int
+    time_us: int  # when the broker accepted it, in Unix microseconds
     until_us: int | None
     """The expiry time in Unix microseconds, used on disk. None means until it is withdrawn."""
     left_ms: int | None

@@ -12,11 +12,11 @@ class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
     """Connection point to coordinator: a client logged in, so any session that it has elsewhere must be closed."""
 
     client_id: str
-    client: int
+    client: int  # the session's client key (`ids.py`)
     instance: int
     continues: bool = False
     """Whether an MQTT connection has moved here. It then yields to a newer login, instead of closing it."""
-    will_digest: bytes = b""
+    will_digest: bytes = b""  # see `AwaitClient.will_digest`
 
 
 class SessionClosed(Message, frozen=True, array_like=True, tag=26, gc=False):

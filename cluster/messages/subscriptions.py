@@ -13,7 +13,7 @@ from cluster.messages.base import Message
 class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A client's membership of a shared subscription, which delivers each publication to one member.
 
-    The parts of a divided condition are members too.
+    A condition can be divided into parts, each for some hash buckets of its rule's keys. The parts are members too.
     """
 
     group: int

@@ -29,7 +29,7 @@ class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
 
     epoch: int
     members: list[Member]
-    owners: bytes
+    owners: bytes  # see `Install.owners`
 
 
 class Prepared(Message, frozen=True, array_like=True, tag=41, gc=False):
@@ -157,16 +157,16 @@ class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     publisher: str
     instance: int
-    released: int
+    released: int  # the last sequence number passed on for delivery; anything up to it is a duplicate
     pending: int
     """The number of this publisher's publication batches (runs) that are forwarded but not yet acknowledged."""
-    covered: int = -1
-    refused: bytes = b""
-    first: int = 1
-    accepted_us: int = 0
-    accepted: int = 0
-    accepted_by: int = 0
-    home: int | None = None
+    covered: int = -1  # the last sequence number recorded in the matched output, or -1 for none
+    refused: bytes = b""  # the packed sequence numbers of rejected publications that may still be retransmitted
+    first: int = 1  # the first sequence number seen from this publisher
+    accepted_us: int = 0  # the acceptance time of the last released run whose time was not adjusted
+    accepted: int = 0  # that run's last sequence number
+    accepted_by: int = 0  # the client key of the session that published that run
+    home: int | None = None  # see `Run.home`
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
@@ -187,11 +187,11 @@ class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
     publisher: str
     instance: int
     runs: int
-    client: int
-    upto: int
-    rejected: list[tuple[int, str]]
-    outcome: tuple[int, int, int] = (0, 0, 0)
-    home: int | None = None
+    client: int  # the client key to which the acknowledgement goes
+    upto: int  # the last sequence number to acknowledge
+    rejected: list[tuple[int, str]]  # (sequence number, reason)
+    outcome: tuple[int, int, int] = (0, 0, 0)  # the numbers of matched, malformed and duplicate publications
+    home: int | None = None  # see `Run.home`
 
 
 class EpochDone(Message, frozen=True, array_like=True, tag=56, gc=False):

@@ -44,23 +44,23 @@ def rate(pair: Pair, *keys: str) -> float | None:
 
 def backlogs(pairs: Mapping[Peer, Pair]) -> dict[Peer, tuple[int, int]]:
     """Return the (messages, bytes) queued for each broker process, summed over its senders' metric reports."""
-    found: dict[Peer, tuple[int, int]] = {}
+    queued: dict[Peer, tuple[int, int]] = {}
     for _, report in pairs.values():
         for layer, slot, messages, size in report.lanes:
-            before = found.get(Peer(layer, slot), (0, 0))
-            found[Peer(layer, slot)] = (before[0] + messages, before[1] + size)
-    return found
+            total_messages, total_size = queued.get(Peer(layer, slot), (0, 0))
+            queued[Peer(layer, slot)] = (total_messages + messages, total_size + size)
+    return queued
 
 
 def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
     """Return the utilisation, throughput, backlog and memory of each broker process. Unknown values are None."""
-    waits = backlogs(pairs)
-    found = {}
+    queued = backlogs(pairs)
+    rows = {}
     for peer, pair in pairs.items():
         counters = pair[1].counters
         useful = rate(pair, "useful_us")
-        messages, size = waits.get(peer, (0, 0))
-        found[peer] = {
+        messages, size = queued.get(peer, (0, 0))
+        rows[peer] = {
             "useful_share": None if useful is None else round(min(useful / 1e6, 1.0), 4),
             "publications_per_s": _rounded(rate(pair, *PROCESSED_COUNTERS[peer.layer])),
             "notifications_per_s": _rounded(rate(pair, "notifications")),
@@ -68,7 +68,7 @@ def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
             "backlog_bytes": size,
             "resident_bytes": counters.get("resident_bytes", 0),
         }
-    return found
+    return rows
 
 
 def totals(layer: str, report: Report) -> dict[str, int]:
@@ -90,20 +90,20 @@ def of_cluster(pairs: Mapping[Peer, Pair], partitions: Sequence[Sequence[int]] =
     slices = of_slices(pairs)
     layers = {}
     for layer in DATA_LAYERS:
-        own = [one for peer, one in slices.items() if peer.layer == layer]
+        rows = [row for peer, row in slices.items() if peer.layer == layer]
         # Each publication goes to one copy of every partition, and through one slice of any other layer.
-        rates = {peer.slot: one["publications_per_s"] or 0.0 for peer, one in slices.items() if peer.layer == layer}
+        rates = {peer.slot: row["publications_per_s"] or 0.0 for peer, row in slices.items() if peer.layer == layer}
         groups = (partitions or [[slot] for slot in rates]) if layer == MATCHER else [list(rates)]
         layers[layer] = {
-            "reporting": len(own),
-            "useful_share_max": max(_known(own, "useful_share"), default=None),
+            "reporting": len(rows),
+            "useful_share_max": max(_known(rows, "useful_share"), default=None),
             "publications_per_s": max(
                 (sum((rates.get(slot, 0.0) for slot in slots), 0.0) for slots in groups), default=0.0
             ),
-            "notifications_per_s": sum(_known(own, "notifications_per_s")),
-            "backlog_messages": sum(one["backlog_messages"] for one in own),
-            "backlog_bytes": sum(one["backlog_bytes"] for one in own),
-            "resident_bytes": sum(one["resident_bytes"] for one in own),
+            "notifications_per_s": sum(_known(rows, "notifications_per_s")),
+            "backlog_messages": sum(row["backlog_messages"] for row in rows),
+            "backlog_bytes": sum(row["backlog_bytes"] for row in rows),
+            "resident_bytes": sum(row["resident_bytes"] for row in rows),
         }
     return {
         "books": {
@@ -135,9 +135,10 @@ def _spread(pairs: Iterable[Pair], key: str) -> dict[str, float | int | None]:
         now = report.histograms.get(key)
         before = None if earlier is None else earlier.histograms.get(key)
         if now is not None and before is not None:
+            # `zip` stops before a report's last item, which is the sum and not a bucket.
             counts = [count + max(after - former, 0) for count, after, former in zip(counts, now, before, strict=False)]
-    found: dict[str, float | int | None] = {"count": sum(counts)}
+    summary: dict[str, float | int | None] = {"count": sum(counts)}
     for name, share in (("p50", 0.5), ("p99", 0.99)):
         value = quantile(counts, bounds, share)
-        found[name] = None if value is None else round(value / 1000, 4)
-    return found
+        summary[name] = None if value is None else round(value / 1000, 4)
+    return summary

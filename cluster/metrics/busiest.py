@@ -32,7 +32,7 @@ HALF_SAMPLES = 1 << 13
 Halving keeps the counts few enough to scan in a millisecond.
 """
 SEEN_LEAST = 4
-REPORTED = 50
+REPORTED = 50  # the number of subscriptions in a matcher's report
 MILLION = 1_000_000
 
 
@@ -51,9 +51,9 @@ class Busiest:
         if not count:
             return
         self._batches += 1
-        step = -(-count // SAMPLE)
+        step = -(-count // SAMPLE)  # rounds up
         # Vary the start offset per batch, so that periodic patterns in the publications do not bias the sample.
-        self._uncounted += hits[self._batches * 7919 % step :: step].tolist()
+        self._uncounted += hits[self._batches * 7919 % step :: step].tolist()  # 7919 is an arbitrary prime
         if len(self._uncounted) >= COUNTED_TOGETHER:
             self._count()
 

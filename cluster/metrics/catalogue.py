@@ -78,6 +78,7 @@ def _metric(
     labels: tuple[str, ...] | None,
     buckets: tuple[int, ...] = (),
 ) -> Metric:
+    """Define a metric. `keys` becomes `Metric.values`. `label` follows SLICE_LABELS, whereas `labels` replaces them."""
     layers = (layers,) if isinstance(layers, str) else layers
     if labels is None:
         labels = SLICE_LABELS if label is None else (*SLICE_LABELS, label)
@@ -132,12 +133,7 @@ def _of_layers(key: str) -> dict[str, str]:
 TO_LAYERS = {layer: f"backlog_{layer}" for layer in (*_ALL, COORDINATOR)}
 
 PUBLICATIONS = (
-    _counter(
-        "publications_accepted",
-        CONNECTION_POINT,
-        "Publications accepted from clients.",
-        "accepted",
-    ),
+    _counter("publications_accepted", CONNECTION_POINT, "Publications accepted from clients.", "accepted"),
     _counter(
         "publications_matched",
         CONNECTION_POINT,
@@ -181,10 +177,7 @@ PUBLICATIONS = (
         "abandoned",
     ),
     _gauge(
-        "publications_in_flight",
-        CONNECTION_POINT,
-        "Accepted publications whose outcome is not known yet.",
-        "in_flight",
+        "publications_in_flight", CONNECTION_POINT, "Accepted publications whose outcome is not known yet.", "in_flight"
     ),
     _gauge(
         "publications_in_flight_bytes",
@@ -222,11 +215,7 @@ PUBLICATIONS = (
         (ACCESS_POINT, MATCHER),
         "Batches of publications that an access point has sent or a matcher has processed.",
     ),
-    _counter(
-        "hits",
-        MATCHER,
-        "Matches found, one for each pair of publication and subscription.",
-    ),
+    _counter("hits", MATCHER, "Matches found, one for each pair of publication and subscription."),
 )
 
 DELIVERY = (
@@ -235,12 +224,7 @@ DELIVERY = (
         EXIT_POINT,
         "Notifications sent to connection points, one for each pair of publication and client.",
     ),
-    _counter(
-        "delivered",
-        CONNECTION_POINT,
-        "Notifications written to clients.",
-        "notifications",
-    ),
+    _counter("delivered", CONNECTION_POINT, "Notifications written to clients.", "notifications"),
     _counter(
         "dropped",
         CONNECTION_POINT,
@@ -254,10 +238,7 @@ DELIVERY = (
         label="reason",
     ),
     _counter(
-        "repeats_dropped",
-        CONNECTION_POINT,
-        "Duplicate notifications discarded after a slice failed.",
-        "duplicates",
+        "repeats_dropped", CONNECTION_POINT, "Duplicate notifications discarded after a slice failed.", "duplicates"
     ),
     _counter("redelivered", CONNECTION_POINT, "Notifications of durable sessions delivered more than once."),
     _counter(
@@ -327,10 +308,7 @@ DELAYS = (
         _us(DELAY_BUCKETS_MS),
     ),
     _histogram(
-        "match",
-        MATCHER,
-        "Matching time per publication: the time for a batch divided by its size.",
-        MATCH_BUCKETS_US,
+        "match", MATCHER, "Matching time per publication: the time for a batch divided by its size.", MATCH_BUCKETS_US
     ),
     _histogram(
         "subscribe_ack",
@@ -348,17 +326,8 @@ LOAD = (
         "process divide that time. Its rate is the slice's utilisation.",
         "useful_us",
     ),
-    _counter(
-        "cpu_seconds",
-        (*_ALL, COORDINATOR),
-        "CPU time of the slice's process, over all threads.",
-        "cpu_us",
-    ),
-    _gauge(
-        "resident_bytes",
-        (*_ALL, COORDINATOR),
-        "Resident memory of the slice's process.",
-    ),
+    _counter("cpu_seconds", (*_ALL, COORDINATOR), "CPU time of the slice's process, over all threads.", "cpu_us"),
+    _gauge("resident_bytes", (*_ALL, COORDINATOR), "Resident memory of the slice's process."),
     _gauge(
         "lane_backlog_messages",
         _ALL,
@@ -455,9 +424,7 @@ STATE = (
     _gauge("forwarded_clients", CONNECTION_POINT, "Clients connected here whose session is at another slice."),
     _gauge("durable_sessions", CONNECTION_POINT, "Durable sessions, connected or not."),
     _gauge(
-        "durable_bytes",
-        CONNECTION_POINT,
-        "Bytes of unacknowledged notifications stored on disk for durable sessions.",
+        "durable_bytes", CONNECTION_POINT, "Bytes of unacknowledged notifications stored on disk for durable sessions."
     ),
     _gauge("limit_used_percent", CONNECTION_POINT, "Use of the nearest limit, which `kittiwake status` names from 80."),
     _gauge("memory_used_percent", CONNECTION_POINT, "Memory use of the whole machine or container, on Linux."),
@@ -481,9 +448,7 @@ STATE = (
     _gauge("fold_bytes", CONNECTION_POINT, "Approximate memory used by rule state."),
     _counter("folded", CONNECTION_POINT, "Matching publications processed by rules."),
     _counter(
-        "folded_divided",
-        CONNECTION_POINT,
-        "Matching publications processed by conditions that are divided by key.",
+        "folded_divided", CONNECTION_POINT, "Matching publications processed by conditions that are divided by key."
     ),
     _counter(
         "rule_skipped",
@@ -645,16 +610,14 @@ SINKS = (
         COORDINATOR,
         "1 while a sink is running normally, and 0 while it cannot deliver.",
         "up",
-        None,
-        ("sink",),
+        labels=("sink",),
     ),
     _gauge(
         "sink_lag_seconds",
         COORDINATOR,
         "Age of the oldest notification that a sink is writing.",
         "lag_s",
-        None,
-        ("sink",),
+        labels=("sink",),
     ),
     _counter("sink_failures", COORDINATOR, "Failed attempts of a sink.", "failures", labels=("sink",)),
     _counter(
@@ -716,10 +679,7 @@ AUTOSCALER = (
     ),
     _gauge("utilisation", COORDINATOR, "Fraction of time that a layer's busiest slice is busy.", labels=("layer",)),
     _gauge(
-        "efficiency",
-        COORDINATOR,
-        "Observed speed-up of a layer divided by its number of slices.",
-        labels=("layer",),
+        "efficiency", COORDINATOR, "Observed speed-up of a layer divided by its number of slices.", labels=("layer",)
     ),
     _gauge("karp_flatt", COORDINATOR, "Experimentally determined serial fraction (Karp and Flatt).", labels=("layer",)),
     _gauge("cost_per_hour", COORDINATOR, "Hourly price of the running slices, in the policy's currency.", labels=()),

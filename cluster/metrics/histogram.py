@@ -41,14 +41,14 @@ class Histogram:
 
     def add_ages(self, times: list[int], now: int) -> None:
         """Record the age `now - t`, at least 0, of each timestamp in the sorted list. Takes one search per bucket."""
-        left = bisect_left(times, now)
-        self.add(0, len(times) - left)
-        self.sum += now * left - sum(times[:left])
-        while left:
-            place = bisect_left(self.bounds, now - times[left - 1])
-            older = bisect_left(times, now - self.bounds[place]) if place < len(self.bounds) else 0
-            self.counts[place] += left - older
-            left = older
+        uncounted = bisect_left(times, now)
+        self.add(0, len(times) - uncounted)
+        self.sum += now * uncounted - sum(times[:uncounted])
+        while uncounted:  # each pass fills the bucket of the youngest timestamp in `times[:uncounted]`
+            bucket = bisect_left(self.bounds, now - times[uncounted - 1])
+            older = bisect_left(times, now - self.bounds[bucket]) if bucket < len(self.bounds) else 0
+            self.counts[bucket] += uncounted - older
+            uncounted = older
 
     @property
     def state(self) -> list[int]:
@@ -64,10 +64,10 @@ def quantile(counts: Sequence[int], bounds: Sequence[float], share: float) -> fl
     total = sum(counts)
     if not total:
         return None
-    wanted, seen, lower = share * total, 0, 0.0
+    rank, seen, lower = share * total, 0, 0.0
     for upper, count in zip(bounds, counts, strict=False):
-        if count and seen + count >= wanted:
-            return lower + (upper - lower) * max(0.0, wanted - seen) / count
+        if count and seen + count >= rank:
+            return lower + (upper - lower) * max(0.0, rank - seen) / count
         seen += count
         lower = upper
     return float(bounds[-1])

@@ -47,7 +47,7 @@ class Measures:
         self.lanes: list[Backlog] = []
         self.resident_bytes = 0
         self.cpu_us = 0
-        self.node: tuple[int, float] | None = None
+        self.node: tuple[int, float] | None = None  # see `Report.node`
         self.answered: MutableSequence[int] = []
         """Arrival times (Unix microseconds) of the subscription requests that were just answered.
 
@@ -85,7 +85,7 @@ class Measures:
         if kind is Deliver:
             self._delivered(message, now_us)
         elif kind is Batch:
-            self._matched(len(message.lengths) // 4, spent_ns)
+            self._matched(len(message.lengths) // 4, spent_ns)  # a length takes 4 bytes
             self._record_age(message, len(message.lengths) // 4, now_us - spent_ns // 1000)
         elif kind is Publications:
             self._record_age(message, len(message.lengths) // 4, now_us - spent_ns // 1000)
@@ -120,7 +120,7 @@ class Measures:
         """Record the latency of each notification, clamped at 0 because the clocks of two machines can differ."""
         if self._delay is None:
             return
-        runs = message.runs
+        runs = message.runs  # item 2 of a run is the time at which it was accepted
         if len(runs) == 1:
             self._delay.add(max(now_us - runs[0][2], 0), len(message.publication) // 4)
             return
@@ -140,7 +140,7 @@ class Measures:
 
     def totals(self) -> dict[str, int]:
         """Return the busy time, resource usage and backlogs, keyed as in `metrics/catalogue.py`."""
-        found = {
+        totals = {
             "useful_us": self.useful_ns // 1000,
             "cpu_us": self.cpu_us,
             "resident_bytes": self.resident_bytes,
@@ -148,8 +148,8 @@ class Measures:
         }
         for layer, _, messages, size in self.lanes:
             for key, value in ((f"backlog_{layer}_messages", messages), (f"backlog_{layer}_bytes", size)):
-                found[key] = found.get(key, 0) + value
-        return found if self.waits is None else found | self.waits.gauges
+                totals[key] = totals.get(key, 0) + value
+        return totals if self.waits is None else totals | self.waits.gauges
 
     def histograms(self) -> dict[str, list[int]]:
         """Return each histogram's bucket counts followed by its sum in microseconds, keyed as in the catalogue."""

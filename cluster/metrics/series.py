@@ -37,9 +37,9 @@ def series_of(
     for metric in METRICS:
         if layer not in metric.layers or metric in _REPORTED_APART:
             continue
-        for value, key in metric.values.items():
-            own = (layer, str(slot)) if metric.labels[:2] == SLICE_LABELS else ()
-            labels = (*own, value) if value else own
+        for label_value, key in metric.values.items():
+            slice_labels = (layer, str(slot)) if metric.labels[:2] == SLICE_LABELS else ()
+            labels = (*slice_labels, label_value) if label_value else slice_labels
             if metric.kind is Kind.HISTOGRAM:
                 if key in histograms:
                     yield _histogram(metric, labels, histograms[key])

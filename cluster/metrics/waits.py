@@ -20,13 +20,14 @@ class Waits:
     def __init__(self, acknowledged: deque[int], queues: Callable[[int], Iterable[tuple[int, int]]]) -> None:
         self.acknowledged = acknowledged
         self._queues = queues
-        self._writes: deque[tuple[int, int]] = deque()
+        self._writes: deque[tuple[int, int]] = deque()  # (number, start time) of each unfinished write
         self._longest_write_us = 0
         self.gauges = {"session_write_us": 0}
         keys = ("publish_ack", "queue_age")
         self.histograms = {key: Histogram(BY_NAME[f"kittiwake_{key}_seconds"].buckets) for key in keys}
 
     def flushed(self, now_us: int) -> None:
+        """Record the latency of the acknowledgements that have just been written to the sockets."""
         self.histograms["publish_ack"].add_ages(sorted(self.acknowledged), now_us)
         self.acknowledged.clear()
 

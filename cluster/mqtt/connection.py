@@ -89,6 +89,11 @@ BEHIND_BYTES: Final = 1 << 20
 BEFORE_LOGIN_BYTES: Final = 1 << 18
 """Reading pauses when more bytes than this have arrived while the login is pending."""
 
+_SILENCE_MS_PER_KEEP_ALIVE_S: Final = 1500  # MQTT allows silence for 1.5 times the keep-alive
+
+# The states of a move to another connection point. A Suspend frame stops the handling of packets (_SUSPENDING). Once no
+# reply from the broker is pending, the connection reports Suspended (_SUSPENDED). The new connection point's Welcome,
+# or a Suspend that cancels the move, returns it to _RUNNING, which is the only falsy state.
 _RUNNING, _SUSPENDING, _SUSPENDED = range(3)
 _ANSWERS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
 
@@ -107,23 +112,8 @@ class MqttConnection:
     """Translates between one client's MQTT packets and native protocol frames, and enforces its keep-alive."""
 
     __slots__ = (
-        "_backlog_bytes",
-        "_deferred",
-        "_delivering",
-        "_direct",
-        "_exchanges",
-        "_has_answers",
-        "_heard",
-        "_is_idle",
-        "_plain",
-        "_publishing",
-        "_reader",
-        "_settings",
-        "_subscribing",
-        "_suspension",
-        "_waiting",
-        "link",
-        "login",
+        "_backlog_bytes", "_deferred", "_delivering", "_direct", "_exchanges", "_has_answers", "_heard", "_is_idle",
+        "_plain", "_publishing", "_reader", "_settings", "_subscribing", "_suspension", "_waiting", "link", "login",
         "payloads",
     )  # fmt: skip
 
@@ -160,7 +150,8 @@ class MqttConnection:
             self._exchanges,
             has_users=has_users,
         )
-        self._is_idle = self._has_answers = False
+        self._is_idle = False  # logged in and running, with no waiting or partial packet: the fast paths may be used
+        self._has_answers = False  # whether `_waiting` may hold a PUBACK, PUBREC or PUBCOMP
         self._suspension = _RUNNING
         self._direct: DirectEncoder | None = None
         """The encoder for the subscription that matched last. Any packet or frame that is handled discards it."""
@@ -256,7 +247,7 @@ class MqttConnection:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
         waiting, link = self._waiting, self.link
         self._direct = None
-        first = len(link.to_broker)
+        first_new = len(link.to_broker)
         try:
             while waiting and not link.is_over and not self._suspension:
                 packet = waiting[0]
@@ -279,8 +270,8 @@ class MqttConnection:
                 waiting.popleft()
         except ViolationError as violation:
             self._break(BrokenStream(violation.reason, violation.text))
-        if len(link.to_broker) > first + 1:
-            link.to_broker[first:] = self._publishing.merge(link.to_broker[first:])
+        if len(link.to_broker) > first_new + 1:
+            link.to_broker[first_new:] = self._publishing.merge(link.to_broker[first_new:])
         self._waiting = self._waiting or NO_DEQUE
         if not self._waiting and (self.login.is_in or self.login.connect is None):
             self._backlog_bytes = 0
@@ -351,7 +342,7 @@ class MqttConnection:
             return direct.encode(payload)
         if self.login.is_persistent or not self._exchanges.takes_plain:
             return b""
-        if len(numbers) == 4:
+        if len(numbers) == 4:  # one uint32, so a single match
             self._direct = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
@@ -363,6 +354,7 @@ class MqttConnection:
         link = self.link
         if not self._is_idle or link.is_over or link.to_client or link.to_broker or len(numbers) != 4:
             return None
+        # The literal is the column `matches`: a single uint32 with the value 1.
         (packet,) = plain_packets(payload, b"\1\0\0\0", numbers, self._subscribing, link).packets
         if type(packet) is not PlainQos1 or not (begun := self._exchanges.begin_single(position, packet.copy)):
             return None
@@ -416,7 +408,8 @@ class MqttConnection:
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
         elif isinstance(frame, Suspend):
-            self._suspension, self._is_idle = _SUSPENDING if frame.is_suspended else _RUNNING, False
+            self._suspension = _SUSPENDING if frame.is_suspended else _RUNNING
+            self._is_idle = False
         elif self.login.is_in and isinstance(frame, KeptIdentifiers | Welcome):
             if isinstance(frame, Welcome):  # from the connection point to which the connection has moved
                 self._suspension, self._heard = _RUNNING, None
@@ -450,16 +443,11 @@ class MqttConnection:
             self.handle_frame(frame)
 
     def check_will(self, authorise: Callable[[bytes], object]) -> None:
-        """Log a refusal if the client is not permitted to publish its will. Call this before CONNACK is sent.
-
-        `authorise` raises NotPermittedError in that case.
-        """
+        """Call `MqttPublishing.check_will`. This must happen before CONNACK is sent."""
         self._publishing.check_will(authorise)
 
     def send_metrics(self, values: Mapping[str, int | str], admits: Callable[[bytes], bool]) -> None:
-        """Send changed `$SYS` metrics to the client, unless the socket's write buffer is full. See `system_messages`
-        for the arguments.
-        """
+        """Send changed `$SYS` metrics, unless the socket's write buffer is full. See `system_messages`."""
         subscriptions = self._subscribing.below_system_topics()
         self.link.wants_metrics = bool(subscriptions)
         if not self._exchanges.is_held and not self.link.is_over:
@@ -490,7 +478,7 @@ class MqttConnection:
             self._heard = TickTime(now_ms)
         silent_ms = now_ms - self._heard.now_ms
         keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0
-        if keep_alive and silent_ms > 1500 * keep_alive:
+        if keep_alive and silent_ms > _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive:
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, f"silent for 1.5 times its keep-alive of {keep_alive} s")
         elif self._reader.pending and silent_ms > self._settings.partial_packet_ms:
             text = f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet"
@@ -509,7 +497,8 @@ class MqttConnection:
         """Return whether the connection is idle and its keep-alive cannot expire before `until_ms`."""
         if not self._is_idle or self.login.connect is None or self._heard is None:
             return False
-        return not self.login.connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self.login.connect.keep_alive
+        keep_alive = self.login.connect.keep_alive
+        return not keep_alive or until_ms - self._heard.now_ms < _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive
 
     def take(self) -> tuple[list[ClientFrame], bytes]:
         """Remove and return the buffered frames for the connection point and bytes for the client."""

@@ -44,11 +44,15 @@ _ANSWERS: dict[int, type[PubackPacket | PubrecPacket | PubrelPacket | PubcompPac
     PacketType.PUBCOMP: PubcompPacket,
 }
 
-_ARRIVED = frozenset((0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99))
+# The flags of CONNECT (3.1.2.3).
+_RESERVED, _CLEAN_START, _WILL, _WILL_QOS, _WILL_RETAIN = 0x01, 0x02, 0x04, 0x18, 0x20
+_PASSWORD, _USERNAME = 0x40, 0x80
+
+_PUBLISH_REASONS = frozenset((0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99))
 REASONS: dict[int, frozenset[int]] = {
     PacketType.CONNACK: frozenset((0, *range(0x80, 0x8B), 0x8C, 0x90, 0x95, 0x97, *range(0x99, 0x9E), 0x9F)),
-    PacketType.PUBACK: _ARRIVED,
-    PacketType.PUBREC: _ARRIVED,
+    PacketType.PUBACK: _PUBLISH_REASONS,
+    PacketType.PUBREC: _PUBLISH_REASONS,
     PacketType.PUBREL: frozenset((0x00, 0x92)),
     PacketType.PUBCOMP: frozenset((0x00, 0x92)),
     PacketType.SUBACK: frozenset((0, 1, 2, 0x80, 0x83, 0x87, 0x8F, 0x91, 0x97, 0x9E, 0xA1, 0xA2)),
@@ -109,13 +113,13 @@ def _connect(body: bytes) -> ConnectPacket:
             Reason.UNSUPPORTED_PROTOCOL_VERSION, f"protocol level {level}; supported are MQTT 3.1, 3.1.1 and 5"
         )
     flags, at = fields.read_byte(body, at, stop)
-    if flags & 0x01 and version > 3:
+    if flags & _RESERVED and version > 3:
         raise malformed("a flag of CONNECT is set that is reserved")  # [3.1.2-3]
-    if flags & 0x38 and not flags & 0x04:
+    if flags & (_WILL_QOS | _WILL_RETAIN) and not flags & _WILL:
         raise malformed("CONNECT has a QoS or retain flag for a will, and no will")  # [3.1.2-11, -13]
-    if flags & 0x18 == 0x18:
+    if flags & _WILL_QOS == _WILL_QOS:
         raise malformed("the will has QoS 3")  # [3.1.2-12]
-    if version < 5 and flags & 0xC0 == 0x40:
+    if version < 5 and flags & _PASSWORD and not flags & _USERNAME:
         raise malformed("CONNECT has a password and no user name")  # 3.1.1 [3.1.2-22]
     keep_alive, at = fields.read_two(body, at, stop)
     properties = NO_PROPERTIES
@@ -130,24 +134,24 @@ def _connect(body: bytes) -> ConnectPacket:
         if version < 5:
             raise
         raise ViolationError(Reason.CLIENT_IDENTIFIER_NOT_VALID, f"client identifier: {error.text}") from None
-    # MQTT 3.1 always needs an identifier, and 3.1.1 needs one unless the session is clean (flag 0x02).
-    if not client_id and version < 5 and (version == 3 or not flags & 0x02):
+    # MQTT 3.1 always needs an identifier, and 3.1.1 needs one unless the session is clean.
+    if not client_id and version < 5 and (version == 3 or not flags & _CLEAN_START):
         text = "a client without an identifier has no session to keep"
         raise ViolationError(Reason.CLIENT_IDENTIFIER_NOT_VALID, text)  # 3.1.1 [3.1.3-8]
     will = None
-    if flags & 0x04:
+    if flags & _WILL:
         will, at = _will(body, at, flags, version)
     username = password = None
     # MQTT 3.1 allows a client to set these flags and omit the fields.
-    if flags & 0x80 and (version > 3 or at < stop):
+    if flags & _USERNAME and (version > 3 or at < stop):
         username, at = fields.read_string(body, at, stop)
-    if flags & 0x40 and (version > 3 or at < stop):
+    if flags & _PASSWORD and (version > 3 or at < stop):
         password, at = fields.read_binary(body, at, stop)
     _check_end(body, at)
     return ConnectPacket(
         version=version,
         client_id=client_id,
-        clean_start=bool(flags & 0x02),
+        clean_start=bool(flags & _CLEAN_START),
         keep_alive=keep_alive,
         username=username,
         password=password,
@@ -166,7 +170,7 @@ def _will(body: bytes, at: int, flags: int, version: int) -> tuple[Will, int]:
     if not topic or "+" in topic or "#" in topic:
         raise malformed("the will's topic is empty or holds a wildcard")
     payload, at = fields.read_binary(body, at, stop)
-    return Will(topic, payload, flags >> 3 & 3, bool(flags & 0x20), properties), at
+    return Will(topic, payload, (flags & _WILL_QOS) >> 3, bool(flags & _WILL_RETAIN), properties), at
 
 
 def _subscribe(body: bytes, version: int, filters_max: int) -> SubscribePacket:
@@ -178,7 +182,7 @@ def _subscribe(body: bytes, version: int, filters_max: int) -> SubscribePacket:
         if len(properties.subscription_identifier) > 1:
             raise protocol_error("SUBSCRIBE has more than one subscription identifier")
     requests: list[TopicRequest] = []
-    known: dict[int, tuple[int, bool, bool, int]] = {}
+    known: dict[int, tuple[int, bool, bool, int]] = {}  # the decoded form of each options byte seen so far
     while at < stop and len(requests) < filters_max:  # the fields are read inline, which is faster
         begin = at + 2
         if begin > stop or (at := begin + (body[at] << 8 | body[at + 1])) >= stop:
@@ -202,7 +206,7 @@ def _subscribe(body: bytes, version: int, filters_max: int) -> SubscribePacket:
         raise protocol_error("SUBSCRIBE has no topic filter")  # [3.8.3-2]
     excess = 0
     while at + 2 < stop:
-        at += 3 + 256 * body[at] + body[at + 1]
+        at += 3 + 256 * body[at] + body[at + 1]  # skip the two-byte length, the topic filter and its options
         excess += 1
     if at != stop:
         raise malformed("a packet ends within a field")

@@ -4,8 +4,9 @@ A client gets one copy of each publication, with the identifiers and the highest
 several copies, Home Assistant and Node-RED would act several times. A shared subscription gets its own copy, and so
 does a subscription with a `where/FILTER/` prefix, because its topic differs.
 
-A split message is sent as its original. If a changed permission has removed that, its remaining readings are sent. A
-delivery that began under the former permission keeps its packets, so that the client recognises the retransmission.
+A split message (one with several readings, see `wire/split.py`) is sent as it was published. If a changed permission
+has removed that original, the remaining readings are sent one by one. A delivery that began under the former permission
+keeps its packets, so that the client recognises the retransmission.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class Delivering:
         count = len(frame.matches) // 4
         positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * count
         if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
-            plain = PlainPackets([b""] * count)
+            plain = PlainPackets([b""] * count)  # an empty packet means that the fast encoder does not apply
         else:
             plain = plain_packets(frame.payload, frame.matches, frame.numbers, self._subscribing, self._link)
         if plain.joined:
@@ -68,32 +69,32 @@ class Delivering:
             return
         matches = struct.unpack(f"<{count}I", frame.matches)
         numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
-        at = first = 0
+        payload_at = numbers_at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         marks = frame.redelivered or bytes(len(lengths))
         all_facts: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
-        for place, (length, count, run, position, mark, facts) in enumerate(
+        for place, (length, match_count, run, position, mark, facts) in enumerate(
             zip(lengths, matches, runs, positions, marks, all_facts, strict=True)
         ):
             packet = plain.packets[place]
             if mark and position in self._exchanges.continued:
-                self._exchanges.continued.remove(position)
+                self._exchanges.continued.remove(position)  # this connection took it before the session moved
             elif type(packet) is PlainQos1 and self._exchanges.has_capacity:
                 self._exchanges.send_plain_qos_1(position, packet)
             elif type(packet) is bytes and packet:
                 self._exchanges.send_plain((position,), packet)
             else:
-                attributes = _attributes_of(frame.payload[at : at + length])
+                attributes = _attributes_of(frame.payload[payload_at : payload_at + length])
                 if SHARED_ATTRIBUTE in attributes:
                     facts = facts or _shared_facts(frame, place, run, attributes)
                 publisher, _, time_us = frame.runs[run]
-                own = numbers[first : first + count]
+                matched = numbers[numbers_at : numbers_at + match_count]
                 self._exchanges.send(
-                    position, self._packets(publisher, time_us, attributes, own, mark, facts, position)
+                    position, self._packets(publisher, time_us, attributes, matched, mark, facts, position)
                 )
-            at += length
-            first += count
+            payload_at += length
+            numbers_at += match_count
 
     def notify_retained(self, frame: NotifyValid) -> None:
         """Deliver the retained messages for a new subscription."""
@@ -138,8 +139,8 @@ class Delivering:
     ) -> dict[str, PublishPacket]:
         """Return the PUBLISH packets that deliver one notification to the client.
 
-        There is one packet per group of subscriptions that can share it. `mark` holds the notification's delivery
-        flags.
+        There is one packet per group of subscriptions that can share it. `mark` holds the flags GIVEN (a retained
+        message for a new subscription) and REDELIVERED. `facts` is the metadata of a rule's result.
         """
         topic, content = _message(attributes, publisher)
         if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
@@ -167,17 +168,17 @@ class Delivering:
     ) -> dict[str, PublishPacket]:
         """Return the packets of a split message that has lost its original, or whose delivery has begun."""
         find, has_begun = self._subscribing.find, partial(self._exchanges.has_begun, position)
-        singles: dict[str, dict[str, PublishPacket]] = {}
+        singles: dict[str, dict[str, PublishPacket]] = {}  # the packets of the single readings, by `copy_name`
         for place, line in enumerate(lines.split("\n")):
             if line:
                 reading = msgspec.json.decode(line) | {"topic": topic}
-                own = tuple(one for one in numbers if (held := find(one)) and evaluate(held.asked.filter, reading))
-                for name, packet in packets_of(reading_content(original, line.encode()), own).items():
+                matched = tuple(one for one in numbers if (held := find(one)) and evaluate(held.asked.filter, reading))
+                for name, packet in packets_of(reading_content(original, line.encode()), matched).items():
                     singles.setdefault(name, {})[f"{name}\0{place}"] = packet
         packets = packets_of(original, numbers) if original.payload else {}
         for name, readings in singles.items():
             if not has_begun(name) and (not original.payload or any(map(has_begun, readings))):
-                packets.pop(name, None)
+                packets.pop(name, None)  # the readings replace the original
                 packets |= readings
             elif not original.payload:
                 # The client may or may not have the original. One packet under the same identifier is right either way.

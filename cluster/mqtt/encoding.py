@@ -92,9 +92,9 @@ def encode_publish(packet: PublishPacket, version: int) -> bytes:
     body = topic + write_two(packet.packet_id) if qos else topic
     if version == 5:
         body += b"\0" if packet.properties is NO_PROPERTIES else write_properties(packet.properties, PacketType.PUBLISH)
-    first = 0x30 | packet.duplicate << 3 | qos << 1 | packet.retain
+    first = 0x30 | packet.duplicate << 3 | qos << 1 | packet.retain  # the packet type, then its flags
     size = 2 + len(body) + len(packet.payload)
-    if size < 128:
+    if size < 128:  # the Remaining Length fits in one byte
         return _short_head(first, size, len(topic)) + body + packet.payload
     return bytes((first,)) + write_variable(size) + write_two(len(topic)) + body + packet.payload
 
@@ -119,6 +119,7 @@ def encode_refusal(broken: BrokenStream, version: int, *, connected: bool) -> by
 
 
 def _framed(first: int, body: bytes) -> bytes:
+    """Prepend the fixed header. `first` has the PacketType in its upper four bits, and the flags in its lower four."""
     return bytes((first,)) + write_variable(len(body)) + body
 
 

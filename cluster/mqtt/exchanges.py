@@ -6,6 +6,9 @@ is reported to the connection point as consumed when all its packets are written
 A persistent session stores the state of each exchange. After a reconnect the connection point redelivers the unsettled
 notifications, and each exchange resumes under its packet identifier [4.4.0-1]. For QoS 2, PUBLISH and PUBREL are sent
 only once that step is on disk. Otherwise a crash could deliver the message again as a new one.
+
+A *copy* is one of several PUBLISH packets for the same notification, identified by the CRC-32 of its name. A *plain*
+packet comes from the fast encoder (`plain_delivery.py`). `helpers/empty.py` explains the idiom `x = x or {}`.
 """
 
 from __future__ import annotations
@@ -39,7 +42,8 @@ ALIAS_BYTES = 1 << 20
 """Memory limit for one client's topic aliases, enough for about 8,000 typical topics. Further topics get no alias."""
 
 _ALIAS_OVERHEAD_BYTES = 100
-_COMPLETE = 0
+_COMPLETE = 0  # the `SentMessage.due` of an exchange that expects no further packet
+_UNREQUESTED = 0  # the key in `_blocked` for a disk write that `flush` has yet to request
 _PUBACK = PacketType.PUBACK  # looking up an enum member is slow
 _QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
@@ -51,7 +55,10 @@ class _OpenNotification(msgspec.Struct):
     position: int
     """The notification's position in a persistent session; 0 if the session no longer has it."""
     unfinished: int = 1
-    """How many of the notification's PUBLISH packets are waiting to be sent or acknowledged."""
+    """How many of the notification's PUBLISH packets are waiting to be sent or acknowledged.
+
+    While `send` adds packets, the initial 1 keeps the notification open. `_end_earlier` then subtracts it.
+    """
     packet_ids: list[int] = []
     """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
 
@@ -60,23 +67,8 @@ class Exchanges:
     """Sends PUBLISH packets to one client, and tracks their QoS 1 and 2 handshakes (exchanges)."""
 
     __slots__ = (
-        "_alias_bytes",
-        "_aliases",
-        "_blocked",
-        "_consumed",
-        "_done",
-        "_earlier",
-        "_freed",
-        "_in_flight",
-        "_last_id",
-        "_link",
-        "_sent",
-        "_unstored",
-        "_waiting",
-        "aliases_max",
-        "continued",
-        "in_flight_max",
-        "is_held",
+        "_alias_bytes", "_aliases", "_blocked", "_consumed", "_done", "_earlier", "_freed", "_in_flight", "_last_id",
+        "_link", "_sent", "_unstored", "_waiting", "aliases_max", "continued", "in_flight_max", "is_held",
         "is_persistent",
     )  # fmt: skip
 
@@ -84,7 +76,8 @@ class Exchanges:
         self._link = link
         self.in_flight_max = IN_FLIGHT_MAX
         self.aliases_max = 0
-        self.is_persistent = self.is_held = False
+        self.is_persistent = False
+        self.is_held = False  # the socket's write buffer is full, so completed deliveries are not reported
         self._aliases: dict[str, int] = NO_DICT
         self._alias_bytes = 0
         self._sent: dict[int, SentMessage] = NO_DICT
@@ -103,15 +96,13 @@ class Exchanges:
         """
         self._done: list[int] = NO_LIST
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
-        self._freed: list[int] = NO_LIST
+        self._freed: list[int] = NO_LIST  # the packet identifiers to free when `_done` is reported
         self._unstored: dict[int, SentMessage | None] = NO_DICT
         """Changes to the packet identifiers' state that have not yet been sent to the connection point for storage."""
         self._blocked: dict[int, list[bytes]] = NO_DICT
-        """Outgoing packets that wait for a disk write, by the number of the write request.
-
-        The key is 0 if the write has not been requested yet.
-        """
-        self._consumed = self._last_id = 0
+        """Outgoing packets that wait for a disk write, by the number of the write request."""
+        self._consumed = 0  # the total of a clean session's notifications that were reported as delivered
+        self._last_id = 0
         self.continued: set[int] = NO_SET
         """The positions whose exchanges have outlasted a move of the session. Their redelivery is skipped."""
 
@@ -121,7 +112,7 @@ class Exchanges:
 
     def relocated(self) -> None:
         """Continue the open exchanges with another connection point, which has not sent their notifications."""
-        unfinished = [*self._in_flight.values(), *(one[2] for one in self._waiting)]
+        unfinished = [*self._in_flight.values(), *(notification for _, _, notification, _ in self._waiting)]
         if self.is_persistent:
             self.continued = {*self._done, *(one.position for one in unfinished)} or NO_SET
             return
@@ -157,7 +148,7 @@ class Exchanges:
             copy = crc32(name.encode())
             if copy in earlier:
                 sent = self._sent[earlier[copy]]
-                if sent.due in (_COMPLETE, PacketType.PUBCOMP):
+                if sent.due in (_COMPLETE, PacketType.PUBCOMP):  # the client has this packet already
                     continue
                 qos = 1 if sent.due == PacketType.PUBACK else 2
                 packet = msgspec.structs.replace(packet, qos=qos, duplicate=True, packet_id=earlier.pop(copy))
@@ -307,16 +298,16 @@ class Exchanges:
 
     def answered(self, came: PacketType, packet_id: int, reason: Reason) -> None:
         """Handle a PUBACK, PUBREC or PUBCOMP. Raises ViolationError if the exchange expects a different packet."""
-        goes_on = came == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
+        needs_pubrel = came == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
         if packet_id not in self._in_flight:
             # An exchange from an earlier connection resumes only when its notification is redelivered.
-            if goes_on and packet_id not in self._sent:
+            if needs_pubrel and packet_id not in self._sent:
                 self._link.write(PubrelPacket(packet_id))
             return
         due = self._sent[packet_id].due
-        if due != came and not (due == PacketType.PUBCOMP and came == PacketType.PUBREC):
+        if due != came and not (due == PacketType.PUBCOMP and came == PacketType.PUBREC):  # PUBREC may repeat
             raise protocol_error(f"{came.name} where {PacketType(due).name} is due")
-        if goes_on:
+        if needs_pubrel:
             self._release(packet_id)
         else:
             self._complete(packet_id)
@@ -361,7 +352,7 @@ class Exchanges:
             self._unstored[packet_id] = sent
             if sent is not None and sent.due in _QOS_2_ANSWERS:
                 self._blocked = self._blocked or {}
-                self._blocked.setdefault(0, [])
+                self._blocked.setdefault(_UNREQUESTED, [])
 
     def flush(self) -> None:
         """Report completed deliveries to the connection point, then ask it to store changed packet identifiers."""
@@ -370,10 +361,10 @@ class Exchanges:
         if self._unstored:
             changes, self._unstored = list(self._unstored.items()), NO_DICT
             for first in range(0, len(changes), CHANGES_PER_FRAME):
-                request = 0
-                if first + CHANGES_PER_FRAME >= len(changes) and 0 in self._blocked:
+                request = 0  # asks for no reply; only the last frame needs one, and only if packets wait for it
+                if first + CHANGES_PER_FRAME >= len(changes) and _UNREQUESTED in self._blocked:
                     request = self._link.new_request()
-                    self._blocked[request] = self._blocked.pop(0)
+                    self._blocked[request] = self._blocked.pop(_UNREQUESTED)
                 self._link.to_broker.append(KeepIdentifiers(request, dict(changes[first : first + CHANGES_PER_FRAME])))
 
     def _settle(self) -> None:

@@ -37,8 +37,8 @@ class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     frame_bytes: int = 1 << 20
     """Maximum size of a batch of publications. A single publication may be larger."""
     publications_per_frame: int = 8192
-    attributes: int = 256
-    string_bytes: int = 65_536
+    attributes: int = 256  # the maximum per publication
+    string_bytes: int = 65_536  # the maximum size of one string attribute
     partial_packet_ms: int = 60_000
     """How long a client may send nothing in the middle of a packet."""
     filter_suffix: bool = True
@@ -70,7 +70,7 @@ class MqttLink:
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.version = 0
+        self.version = 0  # 3, 4 or 5 as in `packets.py`; 0 before CONNECT
         self.client_id = ""
         self.now_us = 0
         """The current time in microseconds since 1970."""
@@ -82,7 +82,8 @@ class MqttLink:
         """The client's Maximum Packet Size; 0 for no limit."""
         self.explains = True
         """The client accepts reason strings (Request Problem Information)."""
-        self.wants_metrics = self.separate_copies = False
+        self.wants_metrics = False  # whether the client subscribes to `$SYS` topics
+        self.separate_copies = False  # whether the client id matches `MqttSettings.separate_copies`
         self.is_bridge = False
         """The client is another broker, which needs No Local and Retain As Published on all subscriptions."""
         self.to_log: list[tuple[str, str]] = NO_LIST

@@ -1,4 +1,8 @@
-"""The start and end of an MQTT connection: CONNECT and CONNACK, the resumption of a session, and DISCONNECT."""
+"""The start and end of an MQTT connection: CONNECT and CONNACK, the resumption of a session, and DISCONNECT.
+
+A login calls `begin` for CONNECT, `accepted` for each reply of the broker, `resume_some` until the stored subscriptions
+are parsed, and `complete` to send CONNACK.
+"""
 
 from __future__ import annotations
 
@@ -13,30 +17,13 @@ from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.mqtt.delivering import RECEIVE_WINDOW
 from cluster.mqtt.exchanges import IN_FLIGHT_MAX, Exchanges
 from cluster.mqtt.link import MqttLink, MqttSettings
-from cluster.mqtt.packets import (
-    NO_PROPERTIES,
-    ConnackPacket,
-    ConnectPacket,
-    DisconnectPacket,
-    Properties,
-    Will,
-)
+from cluster.mqtt.packets import NO_PROPERTIES, ConnackPacket, ConnectPacket, DisconnectPacket, Properties, Will
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
-from cluster.wire.frames import (
-    VERSION,
-    Bye,
-    ClientFrame,
-    Goodbye,
-    Held,
-    Hello,
-    KeptIdentifiers,
-    SetWill,
-    Welcome,
-)
+from cluster.wire.frames import VERSION, Bye, ClientFrame, Goodbye, Held, Hello, KeptIdentifiers, SetWill, Welcome
 
 DELIVERIES: Final = 1 << 30
 """The delivery attempts allowed per notification in a persistent session: effectively unlimited, as in MQTT."""
@@ -105,11 +92,11 @@ class MqttLogin:
         self._exchanges = exchanges
         self._has_users = has_users
         self.connect: ConnectPacket | None = None
-        self._assigned = ""
+        self._assigned = ""  # the client id that the broker chose, if CONNECT had none
         self.hello: Hello | None = None
         """The login frame, from CONNECT until the login is complete."""
         self._instance: int | None = None
-        self._asked_expiry_s = 0
+        self._asked_expiry_s = 0  # the session expiry interval in CONNECT, before the broker's limit
         self.is_persistent = False
         """The client uses a persistent session."""
         self.is_in = False
@@ -144,11 +131,12 @@ class MqttLogin:
         self._exchanges.in_flight_max = min(packet.properties.receive_maximum or IN_FLIGHT_MAX, RECEIVE_WINDOW)
         self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
         # Each connection gets a new instance, so its publications are not mistaken for an earlier one's duplicates.
+        # It has 64 bits: the time, followed by the low 12 bits of the connection's number.
         instance = self._instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
         client_id = packet.client_id
         if not client_id:
             client_id = self._assigned = f"mqtt-{instance:x}"
-        user = packet.username or ""
+        user = packet.username or ""  # the broker puts this name before a client id that starts with "/"
         link.client_id = f"/{shortened(client_id, CLIENT_ID_BYTES - 1)}" if self._has_users else shortened(client_id)
         link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
         asked_s = self._asked_expiry_s = packet.properties.session_expiry_interval or 0
@@ -169,9 +157,9 @@ class MqttLogin:
             self._link.client_id,
             self._instance,
             window,
-            self.is_persistent,
-            max(self._expiry_s, 1) if self.is_persistent else 0,
-            DELIVERIES if self.is_persistent else 0,
+            durable=self.is_persistent,
+            expires_s=max(self._expiry_s, 1) if self.is_persistent else 0,  # 0 would select a default
+            max_deliver=DELIVERIES if self.is_persistent else 0,
             folds=True,
             durable_folds=True,
             shared_rules=True,
@@ -269,13 +257,15 @@ class MqttLogin:
 
     def _keep(self, instance: int, will: Will | None, *, present: bool) -> None:
         """Restore a persistent session's packet identifiers, and store the will in the session."""
-        kept, self._identifiers = self._identifiers if present else _NO_IDENTIFIERS, _NO_IDENTIFIERS
+        kept = self._identifiers if present else _NO_IDENTIFIERS
+        self._identifiers = _NO_IDENTIFIERS
         self._subscribing.is_persistent = self._exchanges.is_persistent = True
         self._exchanges.resume(kept.sent, kept.gone)
         self._publishing.receipts = Receipts(self._link, instance, kept.received)
         delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
         # Put the will first, since other requests may be blocked.
-        stored = SetWill(self._publishing.detach_will(instance), delay_s, not present, not self._expiry_s)
+        detached = self._publishing.detach_will(instance)
+        stored = SetWill(detached, delay_s, begins_anew=not present, ends_with_connection=not self._expiry_s)
         self._link.to_broker.insert(0, stored)
 
     def bye(self, frame: Bye) -> None:

@@ -43,7 +43,7 @@ class ParseBudget:
     def __init__(self, link: MqttLink) -> None:
         self._link = link
         self._characters = self._cost_us = 0
-        self._request: int | None = None
+        self._request: int | None = None  # the number of the unanswered EndTurn
 
     @property
     def must_wait(self) -> bool:
@@ -65,9 +65,6 @@ class ParseBudget:
             self._characters = self._cost_us = 0
 
     def done(self, request: int) -> None:
-        """Resume parsing if this reply ends the connection's pause for other clients.
-
-        `request` is the number of the request that the connection point has answered.
-        """
+        """Resume parsing if the request that the connection point has answered is the pending EndTurn."""
         if request == self._request:
             self._request = None

@@ -46,12 +46,12 @@ _FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
 }
 """The first byte of an outgoing PUBLISH, by subscription options and then by the message's QoS and retain flag."""
 
-_RETAINED_QOS_0 = b"\x31"
+_RETAINED_QOS_0 = b"\x31"  # the first byte of such a PUBLISH
 _array_head = struct.Struct(">BI").pack
 _ARRAY = 0xDD  # msgpack's array 32; this header lets one call decode all the concatenated publications
-_SEVERAL = (1 << 32) - 1
-_short_head = struct.Struct(">BBH").pack
-_long_head = struct.Struct(">BBBH").pack
+_SEVERAL = (1 << 32) - 1  # replaces the subscription number of a notification with several matches
+_short_head = struct.Struct(">BBH").pack  # first byte, Remaining Length, length of the topic
+_long_head = struct.Struct(">BBBH").pack  # the same with a Remaining Length of two bytes
 
 
 class _PacketForm(msgspec.Struct, frozen=True, eq=False, gc=False):
@@ -66,8 +66,8 @@ class _PacketForm(msgspec.Struct, frozen=True, eq=False, gc=False):
     topic_filter: str = ""
     prefix: str = ""
     """Every topic with this prefix matches the topic filter."""
-    echo: bytes = b""
-    properties: bytes = b""
+    echo: bytes = b""  # the `where/FILTER/` prefix of delivered topics
+    properties: bytes = b""  # the encoded property block; empty before MQTT 5
     copy: int = 0
     """The checksum of `MqttSubscription.copy_name`, which distinguishes the copies of one notification."""
 
@@ -93,7 +93,7 @@ def plain_packets(
         counts, hits = unpack(UINT32, matches), unpack(UINT32, numbers)
         ends = zip(counts, accumulate(counts), strict=True)
         numbers = pack(UINT32, [hits[end - 1] if count == 1 else _SEVERAL for count, end in ends])
-    if len(numbers) == 4:
+    if len(numbers) == 4:  # one uint32, so a single notification
         return _packets(payload, numbers, link.limit, _form(int.from_bytes(numbers, "little"), subscribing, link))
     forms = [_form(number, subscribing, link) for number in set(unpack(UINT32, numbers))]
     return _packets(payload, numbers, link.limit, *forms)
@@ -147,12 +147,12 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
     packets: list[bytes | PlainQos1] = [b""] * len(publications)
     of_qos_0 = []
     for place, (parts, number) in enumerate(zip(publications, unpack(UINT32, numbers), strict=True)):
-        if len(parts) != 2 or number not in by_number:
+        if len(parts) != 2 or number not in by_number:  # a plain one has only its content and topic
             continue
         (form, first_bytes), text, topic = by_number[number], parts.get(CONTENT), parts.get("topic")
         if (
             type(text) is str
-            and (first := first_bytes.get(text[:2]))
+            and (first := first_bytes.get(text[:2]))  # the content starts with one of PLAIN_HEADS
             and is_topic(topic)  # with thousands of topics, a cache is slower than the check
             and topic[0] != "$"
             and (not form.prefix or topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))

@@ -1,8 +1,8 @@
 """A fast decoder for a socket read that contains exactly one typical PUBLISH, or only successful PUBACKs.
 
-A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic without `split`, no properties, no mark and a
-short, non-empty payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. They
-handle all other reads, including malformed ones.
+A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic without `split`, no properties and a short,
+non-empty payload, and is no status message of a device (`payloads/device_messages.py`). The result is the same as from
+`reader.py` and `publishing.py`, in half the time. They handle all other reads, including malformed ones.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class PlainReader:
         self._payloads = payloads
         self._publication_bytes = settings.publication_bytes
         longest = min(PLAIN_PACKET_BYTES, settings.packet_bytes, settings.string_bytes // 4)
-        self._packet_bytes = longest if settings.attributes > 1 else 0
+        self._packet_bytes = longest if settings.attributes > 1 else 0  # 0 disables the fast path
 
     def read(self, data: bytes, version: int) -> tuple[PublishPacket, bytes] | None:
         """Return the packet and its encoded publication, or None unless `data` is exactly one simple PUBLISH."""

@@ -117,9 +117,10 @@ class MqttPublishing:
         self._link = link
         self._settings = settings
         self._payloads = payloads
-        self._next = 1
-        self._window_upto = self._window_bytes = 0
-        self._acknowledged = 0
+        self._next = 1  # the next publication's sequence number
+        self._window_upto = 0  # the highest sequence number for which the client has credit
+        self._window_bytes = 0  # the limit on `_in_flight_bytes`
+        self._acknowledged = 0  # the last sequence number that the broker has acknowledged
         self._unanswered: list[_Unanswered] = []
         self._outcomes: dict[int, tuple[Reason, str]] = NO_DICT
         """Error codes and texts, by sequence, for replies that wait for earlier ones."""
@@ -131,10 +132,10 @@ class MqttPublishing:
         self._sizes: list[int] = []
         """The size of each unacknowledged publication, in order. Only a split message's last reading has one."""
         self._topics: list[str] = []
-        """The topic of each unacknowledged publication, in order, for the log. Likewise, or else ""."""
+        """The topic of each unacknowledged publication, in order, for the log. Empty where the size is 0."""
         self._to_be_released: dict[int, bool] = NO_DICT
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
-        self.receipts: Receipts | None = None
+        self.receipts: Receipts | None = None  # only a persistent session has them
         self._repeating: tuple[int, int] | None = None
         """The retransmitted QoS 2 message that is being published again, as (request number, packet identifier).
 
@@ -142,7 +143,7 @@ class MqttPublishing:
         """
         self._packed: tuple[PublishPacket, bytes] | None = None
         """The packet that waits for credit, with its encoded publication."""
-        self._will: tuple[PublishPacket, bytes] | None = None
+        self._will: tuple[PublishPacket, bytes] | None = None  # with its encoded publication
 
     @property
     def has_qos_2(self) -> bool:
@@ -309,17 +310,17 @@ class MqttPublishing:
             if type(frame) is KeepIdentifiers and not frame.request:
                 yield frame
                 continue
-            is_whole = type(frame) is Publish and is_split(frame.payload)
+            stays_alone = type(frame) is Publish and is_split(frame.payload)
             if batch and (
                 type(frame) is not Publish
-                or is_whole
+                or stays_alone
                 or (frame.acknowledge, frame.valid_for_ms) != (batch[0].acknowledge, batch[0].valid_for_ms)
                 or len(batch) >= min(self._settings.publications_per_frame, MERGED_MAX)
                 or size + len(frame.payload) > self._settings.frame_bytes
             ):
                 yield _merged(batch)
                 batch, size = [], 0
-            if type(frame) is Publish and not is_whole:
+            if type(frame) is Publish and not stays_alone:
                 batch.append(frame)
                 size += len(frame.payload)
             else:
@@ -390,31 +391,31 @@ class MqttPublishing:
         topic = self._clearing.pop(request)
         if refusal:
             self._log("retained message not deleted", topic, refusal)
-        for one in self._unanswered:
-            if one.clearing == request:
-                one.has_deleted = has_deleted
+        for message in self._unanswered:
+            if message.clearing == request:
+                message.has_deleted = has_deleted
                 if refusal:
                     outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
                     self._outcomes = self._outcomes or {}
-                    self._outcomes.setdefault(one.sequence, outcome)
+                    self._outcomes.setdefault(message.sequence, outcome)
         self._answer()
 
     def _answer(self) -> None:
         answered = 0
-        for one in self._unanswered:
-            if one.sequence > self._acknowledged or one.clearing in self._clearing:
+        for message in self._unanswered:
+            if message.sequence > self._acknowledged or message.clearing in self._clearing:
                 break
             answered += 1
-            reason, text = one.refusal or self._outcomes.pop(one.sequence, _ACCEPTED)
-            if one.has_deleted:
+            reason, text = message.refusal or self._outcomes.pop(message.sequence, _ACCEPTED)
+            if message.has_deleted:
                 reason, text = _ACCEPTED
-            if one.qos == 1:
+            if message.qos == 1:
                 if reason:
-                    self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))
+                    self._link.write(PubackPacket(message.packet_id, reason, self._link.explained(text)))
                 else:
-                    self._link.to_client.append(encode_plain_puback(one.packet_id))
+                    self._link.to_client.append(encode_plain_puback(message.packet_id))
             else:
-                self._write_pubrec(one.packet_id, reason, text)
+                self._write_pubrec(message.packet_id, reason, text)
         del self._unanswered[:answered]
 
     def _write_pubrec(self, packet_id: int, reason: Reason, text: str) -> None:
@@ -426,7 +427,7 @@ class MqttPublishing:
         if reason < Reason.UNSPECIFIED_ERROR or self._link.version < 5:
             self._to_be_released[packet_id] = True
             return
-        del self._to_be_released[packet_id]
+        del self._to_be_released[packet_id]  # in MQTT 5, a PUBREC with an error ends the exchange
         if self.receipts is not None:
             self.receipts.remove(packet_id)
 
@@ -505,14 +506,14 @@ def publication_of(
         TooManyReadingsError: It is too large to be split.
     """
     meaning = payloads.meaning(packet.topic)
-    about = meaning.about(packet.payload) if meaning.side else None
+    about = meaning.about(packet.payload) if meaning.side else None  # see `payloads/device_messages.py`
     if is_will:
         about = About("will", about.names if about else {})
     if packet.properties is NO_PROPERTIES and about is None:
         carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
     else:
         carried = content_attributes(_content(packet, about), settings.string_bytes)
-    if len(carried) < settings.attributes:
+    if len(carried) < settings.attributes:  # there must be space for at least the attribute `topic`
         topic, content_type = packet.topic, packet.properties.content_type
         if may_split and meaning.split:
             attributes, *others = readings = payloads.readings(topic, packet.payload, len(carried), content_type)
@@ -565,7 +566,7 @@ def _content(packet: PublishPacket, about: About | None) -> Content:
 
 
 def _validity(packet: PublishPacket) -> tuple[int, str]:
-    """Return how long a message is retained, in milliseconds, and the key under which it replaces the previous one."""
+    """Return for how many ms a message is retained, and its replacing key. 0 with a key deletes that key's message."""
     if not packet.retain:
         return 0, ""
     key = retained_key(packet.topic)

@@ -43,8 +43,8 @@ _PUBLISH_FLAGS: dict[int, tuple[int, bool, bool]] = {
 """(qos, retain, duplicate) for each valid first byte of a PUBLISH."""
 
 _KNOWN_BYTES = 40 << 20
-"""Enough for 200,000 topics of 25 bytes. A fleet with more topics than fit never finds its own."""
-_ENTRY_BYTES = 150
+"""Enough for 200,000 topics of 25 bytes. With more topics, the cache is cleared before a topic recurs."""
+_ENTRY_BYTES = 150  # the estimated overhead of one cached topic
 _KNOWN_TOPIC_BYTES = 256
 
 
@@ -107,7 +107,7 @@ class PacketReader:
         self._topics = topics if topics is not None else KnownTopics()
         self._aliases: dict[int, str] = NO_DICT
         self._rest = bytearray()  # the incomplete packet; always shorter than _needed
-        self._needed = 0
+        self._needed = 0  # the size that `_rest` must reach before it is parsed again
         self._broken = False
 
     @property
@@ -164,9 +164,9 @@ class PacketReader:
                 break
             size = data[at + 1]
             begin = at + 2
-            if size > 127:
+            if size > 127:  # the Remaining Length has several bytes
                 size, begin = self._length(data, at)
-                if begin == 0:
+                if begin == 0:  # the length is incomplete
                     break
             stop = begin + size
             if stop - at > limit:
@@ -176,32 +176,32 @@ class PacketReader:
                 break
             if size < 2:
                 raise malformed("a PUBLISH ends within its topic")
-            behind = begin + 2 + (data[begin] << 8 | data[begin + 1])
-            if behind > stop:
+            field_at = begin + 2 + (data[begin] << 8 | data[begin + 1])
+            if field_at > stop:
                 raise malformed("a PUBLISH ends within its topic")
-            name = data[begin + 2 : behind]
+            name = data[begin + 2 : field_at]
             topic = names.get(name)
             if topic is None:
                 topic = self._topics.check(name)
             qos, retain, duplicate = flags
             packet_id = 0
             if qos:
-                if behind + 2 > stop:
+                if field_at + 2 > stop:
                     raise malformed("a PUBLISH ends within its packet identifier")
-                packet_id = data[behind] << 8 | data[behind + 1]
+                packet_id = data[field_at] << 8 | data[field_at + 1]
                 if packet_id == 0:
                     raise protocol_error("a PUBLISH has the packet identifier 0")
-                behind += 2
+                field_at += 2
             properties = NO_PROPERTIES
             if with_properties:
-                if behind < stop and data[behind] == 0:
-                    behind += 1
+                if field_at < stop and data[field_at] == 0:
+                    field_at += 1
                 else:
-                    properties, behind = read_properties(data, behind, stop, PacketType.PUBLISH)
+                    properties, field_at = read_properties(data, field_at, stop, PacketType.PUBLISH)
                     topic = self._checked(properties, topic)
             if not topic:
                 raise protocol_error("a PUBLISH has neither a topic nor an alias for one")
-            append(PublishPacket(topic, data[behind:stop], qos, retain, duplicate, packet_id, properties))
+            append(PublishPacket(topic, data[field_at:stop], qos, retain, duplicate, packet_id, properties))
             at = stop
         return at
 

@@ -55,9 +55,7 @@ class Receipts:
         return earlier if earlier is not None and earlier.checksum == _checksum(packet) else None
 
     def add(self, packet: PublishPacket, sequence: int, readings: int) -> None:
-        """Store the packet identifier of a new QoS 2 message. The connection point delays further publications until it
-        is on disk.
-        """
+        """Store a new QoS 2 message's packet identifier. Further publications are delayed until it is on disk."""
         if len(self._received) >= STORED:
             self.remove(next(iter(self._received)))
         received = ReceivedMessage(self._instance, sequence, _checksum(packet), readings=readings)
@@ -66,10 +64,7 @@ class Receipts:
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
     def await_acknowledgement(self, packet: PublishPacket) -> None:
-        """Remember a retained QoS 2 message, so that its acknowledgement is written to disk when it arrives.
-
-        Does nothing for a message without the retain flag.
-        """
+        """If a QoS 2 message is retained, remember to write its acknowledgement to disk when that arrives."""
         if packet.retain:
             self._retained = self._retained or set()
             self._retained.add(packet.packet_id)

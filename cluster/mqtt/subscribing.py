@@ -74,7 +74,7 @@ class MqttSubscription(msgspec.Struct, eq=False):
 
     number: int
     """The number by which the connection point identifies it."""
-    asked: TopicSubscription
+    asked: TopicSubscription  # the parsed text
     options: TopicRequest
     identifier: int = 0
     """The MQTT 5 Subscription Identifier; 0 for none."""
@@ -105,8 +105,8 @@ class _Carried(msgspec.Struct, array_like=True):
 
     options: TopicRequest
     identifier: int
-    where: tuple[tuple[str, str], ...]
-    is_second: bool = False
+    where: tuple[tuple[str, str], ...]  # the SUBSCRIBE's `$where` user properties
+    is_second: bool = False  # whether this is a temporary subscription that fetches retained messages
 
 
 class _Answer(msgspec.Struct, eq=False):
@@ -116,7 +116,7 @@ class _Answer(msgspec.Struct, eq=False):
     reasons: list[Reason]
     missing: int = 0
     """The number of replies still needed from the connection point."""
-    is_closing: bool = False
+    is_closing: bool = False  # true for an UNSUBACK
     explanation: str = ""
     is_at_limit: bool = False
     """The subscription limit was reached, so the packet's remaining new topic filters are refused unparsed."""
@@ -135,7 +135,7 @@ class Subscribing:
         self._settings = settings
         self._budget = ParseBudget(link)
         self.flags = WantedFlags(link)
-        self._next = 0
+        self._next = 0  # the next subscription number to try
         self.is_persistent = False
         self.by_number: dict[int, MqttSubscription] = {}
         """Every subscription that a notification may refer to, including those being closed."""
@@ -150,7 +150,7 @@ class Subscribing:
 
         One is opened when the client subscribes again to a topic filter that it already has.
         """
-        self._closing: dict[int, int] = NO_DICT
+        self._closing: dict[int, int] = NO_DICT  # the subscription number of each pending Unsubscribe request
         self._unfinished: _Answer | None = None
         """The pending SUBACK of a SUBSCRIBE whose topic filters are only partly parsed."""
 
@@ -183,6 +183,7 @@ class Subscribing:
             reasons = [Reason.QUOTA_EXCEEDED] * (count + packet.excess)
             self._write(_Answer(packet.packet_id, reasons, explanation=explanation))
             return True
+        # `missing` starts at 1, which holds the SUBACK back until all topic filters are parsed.
         answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
         self._open_chunk(answer, packet, where)
         if len(answer.reasons) < count:
@@ -203,7 +204,7 @@ class Subscribing:
         size = chunk_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
         chunk = requests[first : first + size]
         properties = Properties(user_property=where)
-        read: list[TopicSubscription | FilterError | None] = []
+        read: list[TopicSubscription | FilterError | None] = []  # None: skipped at the subscription limit
         for one in chunk:
             try:
                 text = one.topic_filter
@@ -320,7 +321,7 @@ class Subscribing:
             answer.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
             if not ended and len(answer.reasons) <= checked:
                 with suppress(FilterError):
-                    self._read(text, NO_PROPERTIES)
+                    self._read(text, NO_PROPERTIES)  # only to raise ViolationError if it is malformed
             for held in ended:
                 del self.by_text[held.asked.text]
                 self._close(held.number, answer)
@@ -372,7 +373,7 @@ class Subscribing:
             return
         held.is_open = False
         former, text = held.former, held.asked.text
-        while former is not None and former.is_open is False:
+        while former is not None and former.is_open is False:  # skip predecessors that were refused too
             former = former.former
         if self._seconds.get(text) == held.number:
             del self._seconds[text], self.by_number[held.number]
@@ -382,7 +383,8 @@ class Subscribing:
             else:
                 self.by_text[text] = self.by_number[held.number] = former
         answer.reasons[place] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
-        if frame.reason.endswith(_AT_LIMIT) and frame.code == "too_many" and not held.number % 2:
+        is_second = held.number % 2 == 1
+        if frame.reason.endswith(_AT_LIMIT) and frame.code == "too_many" and not is_second:
             answer.is_at_limit = True
         if frame.reason.startswith(FilterNotPermittedError.PREFIX):
             answer.reasons[place] = Reason.NOT_AUTHORIZED
@@ -440,7 +442,7 @@ class Subscribing:
 def subscribe_frame(held: MqttSubscription, carried: _Carried | None = None) -> Subscribe:
     """Return the frame that opens a subscription for live messages."""
     asked = held.asked
-    text = "not true and " * asked.is_flag + text_of(asked.filter)
+    text = "not true and " * asked.is_flag + text_of(asked.filter)  # a wanted flag must match nothing
     if carried is not None:
         text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
     if asked.rule:

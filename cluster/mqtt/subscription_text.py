@@ -125,8 +125,8 @@ def read_subscription(
         conditions.append(_filter_and_rule(_decoded(written), limits))
         # The prefix is echoed as the client wrote it, not decoded, so that the client's own topic matching accepts it.
         echo, asked = f"{where}/{written}/", rest
-    if behind_topics and (mark := _SUFFIX.search(asked)):
-        topics, suffix = asked[: mark.start()], asked[mark.end() :]
+    if behind_topics and (question_mark := _SUFFIX.search(asked)):
+        topics, suffix = asked[: question_mark.start()], asked[question_mark.end() :]
         try:
             conditions.append(_behind_topics(suffix, limits))
         except FilterError as error:
@@ -227,6 +227,7 @@ def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str, Past | N
     try:
         return _filter_and_rule(text, limits)
     except FilterError as error:
+        # A well-formed clause splits into [name, operator, value].
         clauses = [_OPERATOR.split(clause) for clause in text.split("&")] if error.limit is None else []
         if split_past(text)[1] is not None:
             raise

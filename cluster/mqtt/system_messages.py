@@ -32,7 +32,7 @@ def system_messages(
         admits: Returns whether the user may receive an encoded publication.
         separate: See `MqttSubscription.copy_name`.
     """
-    waiting = [held for held in subscriptions if held.is_open and held.metrics is not values]
+    waiting = [held for held in subscriptions if held.is_open and held.metrics is not values]  # not yet served these
     # Serve the longest-waiting subscriptions first, since new values may arrive before all have been served.
     due = sorted(waiting, key=attrgetter("metrics_turn"))[:SUBSCRIPTIONS_AT_ONCE]
     for topic, value in values.items() if due else ():
@@ -41,6 +41,7 @@ def system_messages(
             continue
         copies: dict[str, list[MqttSubscription]] = {}
         for held in due:
+            # `metrics` is None for a new subscription. Retain Handling 2 declines the initial values.
             is_new = held.options.retain_handling < 2 if held.metrics is None else held.metrics.get(topic) != value
             if is_new and topic_matches(held.asked.topic_filter, topic) and evaluate(held.asked.filter, attributes):
                 copies.setdefault(held.copy_name(separate), []).append(held)

@@ -28,9 +28,10 @@ INSTRUCTIONS_MAX: Final = 20_000
 """Maximum total size of a query's compiled regular expressions. A literal character takes one instruction."""
 STEPS_MAX: Final = 4_000_000
 """Maximum work of testing one entity. A search takes at most one step for each character and instruction."""
-_ITEM_STEPS: Final = 50
-_SEARCH_STEPS: Final = 300
+_ITEM_STEPS: Final = 50  # the cost of testing one value or array element
+_SEARCH_STEPS: Final = 300  # the fixed cost of one search with a regular expression
 
+# Both patterns capture (path, operator, value), and ignore operators in quotes. A colon is a synonym of `==`.
 _STATEMENT: Final = re.compile(r"((?:'[^']*'|[^'=!<>~])*)(==|!=|>=|<=|~=|>|<)(.*)", re.DOTALL)
 _COLON_STATEMENT: Final = re.compile(r"((?:'[^']*'|[^':])*)(:)(.*)", re.DOTALL)
 _NUMBER: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?", re.ASCII)
@@ -82,8 +83,8 @@ class Statement(NamedTuple):
     """One condition of an expression. Without `test`, it checks that the path exists."""
 
     attribute: str
-    metadata: str | None
-    path: list[str]
+    metadata: str | None  # the metadata element that `mq` tests; None for `q`
+    path: list[str]  # the keys that lead into a structured value
     test: Test | None
     negated: bool
 
@@ -200,7 +201,7 @@ def _unquoted(text: str) -> str:
 def _split_unquoted(text: str, separator: str) -> list[str]:
     parts = [""]
     for index, piece in enumerate(text.split("'")):
-        first, *others = [piece] if index % 2 else piece.split(separator)
+        first, *others = [piece] if index % 2 else piece.split(separator)  # odd pieces are inside quotes
         parts[-1] += f"'{first}" if index else first
         parts += others
     return parts

@@ -95,7 +95,8 @@ class GeoQuery:
         relation, *modifiers = georel.split(";")
         self.centre: Point | None = None
         self.matches: Callable[[Point], bool]
-        self._bounds, self._is_disjoint = _bounds(points), relation == "disjoint"
+        self._bounds = _bounds(points)
+        self._is_disjoint = relation == "disjoint"
         if relation == "near":
             if geometry != "point":
                 raise NgsiError("georel=near needs geometry=point")
@@ -115,9 +116,10 @@ class GeoQuery:
 
     def matches_shape(self, type: str, value: Any) -> bool | None:
         """Return whether a line or an area matches, or None if it is too close to tell by its bounding box."""
-        (south, north, ranges), (own_south, own_north, own_ranges) = _bounds(positions_of(type, value)), self._bounds
-        overlaps = (max(one[0], own[0]) <= min(one[1], own[1]) for one in ranges for own in own_ranges)
-        return None if south <= own_north and own_south <= north and any(overlaps) else self._is_disjoint
+        south, north, ranges = _bounds(positions_of(type, value))
+        query_south, query_north, query_ranges = self._bounds
+        overlaps = (max(shape[0], query[0]) <= min(shape[1], query[1]) for shape in ranges for query in query_ranges)
+        return None if south <= query_north and query_south <= north and any(overlaps) else self._is_disjoint
 
 
 def _covers(geometry: str, points: list[Point]) -> Callable[[Point], bool]:

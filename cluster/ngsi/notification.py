@@ -76,7 +76,7 @@ def notification_request(subscription: Subscription, change: Change) -> Request:
     request, format = Request("POST", notify.endpoint.url, headers, body), str(notify.attrs_format)
     if (custom := notify.http_custom) is not None:
         request = _customised(request, custom, change)
-        format = format if request.body is body else "custom"
+        format = format if request.body is body else "custom"  # a template may have replaced the body
     headers = request.headers | {"Ngsiv2-Attrsformat": format, "Fiware-Correlator": f"{change.correlator}; cbnotif=1"}
     return request._replace(headers={name: value for name, value in headers.items() if value})
 

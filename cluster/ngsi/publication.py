@@ -2,6 +2,8 @@
 
 A publication has the entity's values as ordinary attributes, for filters, rules and permissions. It also carries the
 whole change as JSON, from which the server restores the entity and builds notifications.
+
+A *queue* holds notifications until they are sent to their endpoint; see `Subscription.queues`.
 """
 
 from __future__ import annotations
@@ -127,6 +129,7 @@ def apply_as(
 
 
 def _forced_attributes(permission: Permission, payloads: PayloadReader, entity: Entity) -> dict[str, Attribute]:
+    """Authorise publishing an entity, and return the attributes that the role's `set` adds or overwrites."""
     values = flat_values(entity)
     if not permission.must_check(packed := _pack(values)):
         return {}

@@ -20,7 +20,7 @@ ORDER_KEYS_MAX: Final = 8
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 _SORTED_BYTES: Final = 1024
 """Objects and arrays are sorted by this much of their JSON, so that the sort keys do not copy all entities."""
-_RANKS: Final = {type(None): 0, int: 1, float: 1, str: 2, dict: 3, list: 4, bool: 5}
+_RANKS: Final = {type(None): 0, int: 1, float: 1, str: 2, dict: 3, list: 4, bool: 5}  # the sort order of types
 
 
 class Fields(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True, forbid_unknown_fields=True):

@@ -35,7 +35,7 @@ class HttpCustom(Http, frozen=True):
 
     method: Literal["GET", "PUT", "POST", "DELETE", "PATCH", "HEAD", "OPTIONS"] | None = None
     headers: dict[str, str] = {}
-    qs: dict[str, str] = {}
+    qs: dict[str, str] = {}  # the URL's query parameters
     payload: str | UnsetType | None = UNSET
     json: dict[str, Any] | list[Any] | None = None
 
@@ -64,7 +64,7 @@ class NotificationSettings(Fields, frozen=True):
     )
     metadata: Names = []
     only_changed_attrs: bool = False
-    covered: bool = False
+    covered: bool = False  # whether those of `attrs` that the entity lacks are sent as null
     max_fails_limit: Annotated[int, Meta(ge=1)] | None = None
 
     @property
@@ -81,7 +81,7 @@ class Definition(Fields, frozen=True):
     notification: NotificationSettings
     description: Annotated[str, Meta(max_length=1024)] = ""
     status: Literal["active", "inactive", "oneshot"] = "active"
-    expires: str = ""
+    expires: str = ""  # a date as from `normal_date`, which compares as text; empty for never
     throttling: Annotated[int, Meta(ge=0, le=2**31)] | Annotated[float, Meta(ge=0, le=2**31)] = 0
 
 

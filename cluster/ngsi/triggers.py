@@ -16,7 +16,7 @@ from cluster.ngsi.query import Expression, Query
 from cluster.ngsi.subscription import Condition, Subscription
 from cluster.ngsi.syntax import date_at
 
-PER_ENTITY_MAX: Final = 500
+PER_ENTITY_MAX: Final = 500  # the maximum number of subscriptions that name one entity id
 BY_PATTERN_MAX: Final = 1000
 """Maximum subscriptions with an id pattern in a service.
 
@@ -98,6 +98,7 @@ class Trigger:
         else:
             return False
         notify = self.subscription.definition.notification
+        # With `onlyChangedAttrs`, the notification would be empty if none of its attributes has changed.
         is_empty = notify.only_changed_attrs and notify.attrs and {"*", *names}.isdisjoint(notify.attrs)
         return not is_empty and bool(set(names).intersection(condition.attrs) if condition.attrs else names)
 
@@ -117,12 +118,14 @@ class Triggers:
         """Raise NgsiError if adding the subscription would exceed its owner's share of a limit."""
         user = trigger.subscription.owner
         for key in _keys(trigger):
-            most, present = PER_ENTITY_MAX if key[1] else BY_PATTERN_MAX, self._index.get(key, {})
+            _, entity_id = key
+            most = PER_ENTITY_MAX if entity_id else BY_PATTERN_MAX
+            present = self._index.get(key, {})
             if len(present) < most or trigger.subscription.id in present:
                 continue
             held = sum(one.subscription.owner == user for one in present.values())
             if not may_take(user, limit=most, used=len(present), held=held):
-                which = f"subscriptions for the entity {key[1]}" if key[1] else "subscriptions with an idPattern"
+                which = f"subscriptions for the entity {entity_id}" if entity_id else "subscriptions with an idPattern"
                 raise NgsiError(f"this service has {most} {which}, the limit", "NoResourcesAvailable")
 
     def put(self, trigger: Trigger) -> None:

@@ -31,6 +31,7 @@ def _write_ahead_files(local: ReadableDisk, slot: int) -> list[str]:
 
 
 def left_behind(local: ReadableDisk, slot: int) -> bool:
+    """Return whether a slot has write-ahead files, as it does while its writer runs and after an unclean stop."""
     return bool(_write_ahead_files(local, slot))
 
 
@@ -63,6 +64,7 @@ def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Ad
             continue
         with owner:
             try:
+                # Under the cluster's own run name, incarnation 0 would be fenced as outdated.
                 writer = SlotWriter(disk, local, slot, Claim(f"{run}+", 0))
                 try:
                     writer.seal_all()
@@ -86,7 +88,7 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
     if not left or disk.size(STORE_MARKER) >= 0:  # the store has imported these files
         return Adopted(0, {})
     try:
-        held = wait_for_lock(local, False, wait_s)
+        held = wait_for_lock(local, shared=False, wait_s=wait_s)
         if held is None:
             return Adopted(0, {}, running=True)
         with held:

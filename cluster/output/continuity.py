@@ -29,9 +29,9 @@ REMEDY = "put the latest manifest back or choose a new output.path; in a local f
 
 class SegmentName(NamedTuple):
     slot: int
-    first: int
+    first: int  # the offset of its first row
     term: int
-    number: int
+    number: int  # counts the segments of that term
 
 
 def segment_named(name: str) -> SegmentName | None:
@@ -59,7 +59,7 @@ def check_manifests(disk: Disk, local: ReadableDisk | None) -> None:
 def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
     """Raise OutputError if a manifest is corrupt or has lost commits. `local` has the write-ahead files, if known."""
     try:
-        days = [one.date for one in read_newest(disk, slot).segments.values()]
+        days = [segment.date for segment in read_newest(disk, slot).segments.values()]
     except OutputError as error:
         if error.expected == FORMAT:  # a newer version has written it
             raise
@@ -67,27 +67,31 @@ def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
     files = segment_files(disk, "" if isinstance(disk, LocalDisk) else max(days, default=""))  # a day costs a request
     extent = read_extent(disk, local, slot)
     manifest = read_newest(disk, slot)  # after the listing, because a writer may be running
-    state, folder = "outdated" if manifest.lines else "missing", f"{disk}/{slot_folder(slot)}"
-    starts = {one.first: path for path, one in manifest.segments.items()}
+    state = "outdated" if manifest.lines else "missing"
+    folder = f"{disk}/{slot_folder(slot)}"
+    starts = {segment.first: path for path, segment in manifest.segments.items()}
     first_by_day: dict[str, int] = {}
-    for path, one in sorted(files.items()):
-        if one.slot != slot or path in manifest.segments:
+    for path, segment in sorted(files.items()):
+        if segment.slot != slot or path in manifest.segments:
             continue
-        is_unknown = one.term > manifest.term or (one.first in starts and disk.size(starts[one.first]) < 0)
-        if one.term == manifest.term and one.first >= manifest.next and local is not None:
+        replaced = starts.get(segment.first)  # the listed segment that a compaction would have merged into this one
+        is_lost_commit = segment.term > manifest.term or (replaced is not None and disk.size(replaced) < 0)
+        if segment.term == manifest.term and segment.first >= manifest.next and local is not None:
             from cluster.output.write_ahead import read_wal  # slow to import
 
-            ahead = read_wal(local, slot, manifest.next)
+            wal_files = read_wal(local, slot, manifest.next)
             # A power failure can cut a write-ahead file during its seal, but that leaves only one segment per day.
-            is_later = first_by_day.setdefault(path.partition("/")[0], one.first) < one.first
-            is_unknown = all(file.first > one.first or (is_later and file.next <= one.first) for file in ahead)
-            if one.term == extent.term and not is_unknown:
+            is_not_first = first_by_day.setdefault(path.partition("/")[0], segment.first) < segment.first
+            is_lost_commit = all(
+                file.first > segment.first or (is_not_first and file.next <= segment.first) for file in wal_files
+            )
+            if segment.term == extent.term and not is_lost_commit:
                 from pyarrow import BufferReader, parquet
 
                 with suppress(OSError, ValueError):  # a segment that is gone or unreadable has no rows to save
                     rows = parquet.read_metadata(BufferReader(disk.read(path))).num_rows
-                    is_unknown = one.first + rows > extent.appended
-        if is_unknown and read_newest(disk, slot) == manifest:
+                    is_lost_commit = segment.first + rows > extent.appended
+        if is_lost_commit and read_newest(disk, slot) == manifest:  # otherwise a writer has committed meanwhile
             reason = f"the manifest is {state}, and segments such as {path} may have the only copy of their rows"
             raise OutputError(f"{reason}; {REMEDY}", file=folder)
     if extent.term > manifest.term or extent.sealed > manifest.next:

@@ -129,38 +129,40 @@ def _batches(
 
 
 def _with_offsets(file: pq.ParquetFile, offsets: range) -> list[int]:
-    found = []
+    groups = []
     for group in range(file.num_row_groups):
-        bounds = file.metadata.row_group(group).column(0).statistics
+        bounds = file.metadata.row_group(group).column(0).statistics  # column 0 is `offset`
         if bounds is None or not bounds.has_min_max or (bounds.min < offsets.stop and bounds.max >= offsets.start):
-            found.append(group)
-    return found
+            groups.append(group)
+    return groups
 
 
 def _decoded(
     file: pq.ParquetFile, segment: Segment, columns: list[str], groups: list[int] | None, rows_max: int
 ) -> Iterator[pa.RecordBatch]:
     """Decode these row groups (all if None) into batches limited by BATCH_BYTES and `rows_max`."""
-    counted = segment.step > 0
-    rows = max(BATCH_BYTES * min(STEP_ROWS, segment.rows) // segment.step, 1) if counted else UNCOUNTED_ROWS
+    is_measured = segment.step > 0
+    rows = max(BATCH_BYTES * min(STEP_ROWS, segment.rows) // segment.step, 1) if is_measured else UNCOUNTED_ROWS
     with _decoding(segment):
         batches = file.iter_batches(min(rows, rows_max), row_groups=groups, columns=columns, use_threads=False)
-    together: list[pa.RecordBatch] = []
+    to_join: list[pa.RecordBatch] = []  # the small batches of an unmeasured segment are joined up to the limits
     size = 0
     while True:
         with _decoding(segment):
             batch = next(batches, None)
-        if batch is not None and counted:
+        if batch is not None and is_measured:
             yield batch
             continue
-        own = 0 if batch is None else batch.nbytes
-        if together and (batch is None or size + own > BATCH_BYTES or sum(map(len, together)) + len(batch) > rows_max):
-            yield from pa.Table.from_batches(together).combine_chunks().to_batches()
-            together, size = [], 0
+        batch_bytes = 0 if batch is None else batch.nbytes
+        if to_join and (
+            batch is None or size + batch_bytes > BATCH_BYTES or sum(map(len, to_join)) + len(batch) > rows_max
+        ):
+            yield from pa.Table.from_batches(to_join).combine_chunks().to_batches()
+            to_join, size = [], 0
         if batch is None:
             return
-        together.append(batch)
-        size += own
+        to_join.append(batch)
+        size += batch_bytes
 
 
 def measure(disk: Disk, segment: Segment) -> MemoryTaken:

@@ -105,7 +105,8 @@ class _LocalFile:
 
 def _let_group_read(path: Path, readable: bool) -> None:
     with contextlib.suppress(FileNotFoundError):  # another process may have deleted it
-        mode, bits = stat.S_IMODE(path.stat().st_mode), 0o050 if path.is_dir() else 0o040
+        mode = stat.S_IMODE(path.stat().st_mode)
+        bits = stat.S_IRGRP | stat.S_IXGRP if path.is_dir() else stat.S_IRGRP
         if (wanted := mode | bits if readable else mode & ~bits) != mode:
             path.chmod(wanted)
 

@@ -58,10 +58,10 @@ class _Attribute:
     floats: Rows
     float_values: npt.NDArray[np.float64]
     integers: Rows
-    negative: Truth
+    negative: Truth  # the integers' signs, kept apart because no numpy type spans -2**63 to 2**64 - 1
     low: npt.NDArray[np.uint64]  # the integers modulo 2**64
     strings: Rows
-    string_codes: npt.NDArray[np.int64]
+    string_codes: npt.NDArray[np.int64]  # indexes into `string_values`
     string_values: list[str]
     flags: Rows
     flag_values: Truth
@@ -75,10 +75,10 @@ class _Entries:
 
     begins: npt.NDArray[np.int32]
     """The index of each row's first entry, and that of the end, in the column's unsliced arrays."""
-    codes: npt.NDArray[np.int32]
-    names: dict[str, int]
-    begin: int
-    values: Any = None
+    codes: npt.NDArray[np.int32]  # the name of each entry, as a code
+    names: dict[str, int]  # the code of each attribute name
+    begin: int  # added to an entry's index, this gives its index in `values`
+    values: Any = None  # the unsliced Arrow array of a map's values; None for a list
 
     def of(self, name: str) -> npt.NDArray[np.int64]:
         """Return the indexes of the entries with this attribute name, in row order."""
@@ -122,18 +122,18 @@ class _Batch:
             return self._place(tree)
         return self._one(tree, self.attribute(tree.attribute))
 
-    def _nothing(self) -> Kleene:
+    def _all_unknown(self) -> Kleene:
         count = self.batch.num_rows
         return Kleene(np.zeros(count, np.bool_), np.zeros(count, np.bool_))
 
     def _one(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
         assert not isinstance(predicate, GeoPredicate)
         name = predicate.attribute
-        found = self._nothing()
+        result = self._all_unknown()
 
         def put(rows: Rows, outcome: bool | None) -> None:
             if outcome is not None:
-                (found.true if outcome else found.false)[rows] = True
+                (result.true if outcome else result.false)[rows] = True
 
         put(attribute.absent, evaluate(predicate, {}))
         put(attribute.nulls, evaluate(predicate, {name: None}))
@@ -141,34 +141,35 @@ class _Batch:
             put(attribute.flags[attribute.flag_values == flag], evaluate(predicate, {name: flag}))
         outcomes = [evaluate(predicate, {name: text}) for text in attribute.string_values]
         for outcome in (True, False):
-            wanted = np.array([one is outcome for one in outcomes], np.bool_)
-            if wanted.any():
-                put(attribute.strings[wanted[attribute.string_codes]], outcome)
+            has_outcome = np.array([one is outcome for one in outcomes], np.bool_)
+            if has_outcome.any():
+                put(attribute.strings[has_outcome[attribute.string_codes]], outcome)
         if isinstance(predicate, Comparison | Range | Membership):
             for rows, holds in (
                 (attribute.floats, _floats_hold(predicate, attribute.float_values)),
                 (attribute.integers, _integers_hold(predicate, attribute.negative, attribute.low)),
             ):
                 if holds is not None:
-                    found.true[rows] = holds
-                    found.false[rows] = ~holds
+                    result.true[rows] = holds
+                    result.false[rows] = ~holds
         else:
             # Type tests and string predicates have the same result for every number.
             any_number = evaluate(predicate, {name: 0})
             put(attribute.floats, any_number)
             put(attribute.integers, any_number)
-        return found
+        return result
 
     def _place(self, predicate: GeoPredicate) -> Kleene:
         """Evaluate a box, circle or polygon once per distinct location. Non-numeric coordinates give unknown."""
-        found = self._nothing()
+        result = self._all_unknown()
         latitudes, longitudes = self._doubles(predicate.latitude), self._doubles(predicate.longitude)
         rows = np.flatnonzero(~(np.isnan(latitudes) | np.isnan(longitudes)))
+        # A location is packed into one complex number, so that `unique` compares both coordinates.
         places, which = np.unique(latitudes[rows] + 1j * longitudes[rows], return_inverse=True)
         inside = np.array([is_inside(predicate, place.real, place.imag) for place in places.tolist()], np.bool_)
-        found.true[rows] = inside[which]
-        found.false[rows] = ~inside[which]
-        return found
+        result.true[rows] = inside[which]
+        result.false[rows] = ~inside[which]
+        return result
 
     def _doubles(self, name: str) -> npt.NDArray[np.float64]:
         """Return an attribute as doubles, with NaN for rows where it is not a number. Exact for valid coordinates."""

@@ -18,16 +18,16 @@ from cluster.output.manifest import FOLDER
 
 
 class Extent(NamedTuple):
-    term: int = 0
+    term: int = 0  # the writer's generation; see `manifest.py`
     number: int = 0
     """The number of the write-ahead file in use."""
     sealed: int = 0
-    """The offset after the last row in a segment. The next two fields are such offsets too."""
-    synced: int = 0
-    appended: int = 0
+    """The offset after the last row in a segment."""
+    synced: int = 0  # the offset after the last row that was flushed to disk
+    appended: int = 0  # the offset after the last row in a write-ahead file
     lost_us: int = 0
     """A copy of `Manifest.lost_us`, which cannot be recovered from the segments if the manifest is rebuilt."""
-    boot: int = 0
+    boot: int = 0  # `this_boot()` of the writer
 
     @property
     def next(self) -> int:

@@ -1,6 +1,6 @@
 """Detects that an earlier writer of an exit point's log may have lost rows that its manifest does not record.
 
-    _kittiwake/slot-00003/boot-TERM        the boot id of the machine on which the writer of that term runs
+    _kittiwake/slot-00003/boot-TERM        the boot id of the machine that runs the writer of that term (generation)
 
 A power failure loses the rows that were not synced, and a crash on a full disk loses the knowledge that rows were
 dropped. Neither can be recorded when it happens, so the writer creates this file beforehand. It truncates the file when
@@ -34,6 +34,7 @@ class LossGuard:
         self._dropped_us = 0
         """The time of the latest drop that the manifest does not record yet, or 0."""
         name = f"{PREFIX}{log.term:010d}"
+        # The names sort by term, so this selects the files of earlier writers.
         earlier = [f"{self._folder}/{one}" for one in local.names(self._folder) if PREFIX <= one < name]
         if any(local.read(path) != self._boot for path in earlier):
             log.record_drop(time.time_ns() // 1000)  # the rows' own times are lost with them

@@ -89,7 +89,7 @@ class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", ta
     """The first line of a manifest, with the full state of one exit point's log."""
 
     slot: int
-    term: int
+    term: int  # the writer's generation, which rises with each takeover
     claim: Claim
     first: int
     """The oldest offset that retention has not deleted."""
@@ -188,7 +188,7 @@ class Manifest:
     segments: dict[str, Segment] = field(default_factory=dict)
     lost: list[Lost] = field(default_factory=list)
     lines: int = 0
-    end: int = 0
+    end: int = 0  # the byte position after the last complete line
     chain: int = 0
     """The CRC of the last line."""
 
@@ -242,7 +242,7 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
     position = 0
     while (stop := data.find(b"\n", position)) >= 0:
         line = data[position:stop]
-        body = line[9:]
+        body = line[9:]  # after the CRC's eight digits and a space
         checksum = zlib.crc32(body, manifest.chain)
         stated = line[:8]
         if stated != b"%08x" % checksum or line[8:9] != b" ":

@@ -82,8 +82,9 @@ class _Scan:
         self._log = log = Log(disk)
         log.refresh()
         self._tree = tree_of_normal(decode_normal(request.normal_form))
-        self._gone_us = self._lost_us = 0
-        self._stops_us = dict.fromkeys(request.restarts_us, 0)
+        self._gone_us = 0  # the latest time of requested rows that have expired or are in unreadable segments
+        self._lost_us = 0  # the latest time at which a writer lost rows (`Checkpoint.lost_us`)
+        self._stops_us = dict.fromkeys(request.restarts_us, 0)  # the last acceptance time before each restart
         known = log.slots()
         times = [one.time_first_us for one in log.segments()]
         for slot, end in request.end.items():
@@ -93,12 +94,13 @@ class _Scan:
             if slot in known:
                 manifest = log.manifest(slot)
                 self._lost_us = max(self._lost_us, manifest.lost_us)
-                times += [manifest.expired_us] * bool(manifest.expired_us)
+                if manifest.expired_us:
+                    times.append(manifest.expired_us)
                 if request.offsets.get(slot, 0) < manifest.first and manifest.expired_us >= request.since_us:
                     self._gone_us = max(self._gone_us, manifest.expired_us)
-        self._oldest_us = min(times, default=0)
+        self._oldest_us = min(times, default=0)  # the earliest time known to be stored, now or formerly
         self._merged = _merged([self._of_slot(slot) for slot in sorted(request.end)], self._release_order)
-        self._rest: pa.RecordBatch | None = None
+        self._rest: pa.RecordBatch | None = None  # merged rows that did not fit in the previous batch
 
     def read(self) -> PastRead:
         request = self.request
@@ -113,7 +115,7 @@ class _Scan:
             rows, self._rest = rows.slice(0, count), rows.slice(count)
             offsets.update(zip(rows.column("slot").to_pylist(), (_ints(rows, "offset") + 1).tolist(), strict=True))
             time_us = int(_ints(rows, "time_released")[-1])
-            if len(matching := rows.filter(rows.column("payload").is_valid())):
+            if len(matching := rows.filter(rows.column("payload").is_valid())):  # null marks only progress
                 batches.append(_columns(matching))
         self.request = request._replace(offsets=offsets)
         times = time_us, self._gone_us, self._lost_us, self._oldest_us
@@ -126,6 +128,7 @@ class _Scan:
     def _release_order(self, rows: pa.RecordBatch) -> _Keys:
         """Return ascending keys of (epoch, release time), as complex numbers, which numpy compares in that order."""
         released = _ints(rows, "time_released")
+        # Epochs restart in a new cluster. Adding 2**40 sorts its rows after those of an earlier cluster.
         epochs = _ints(rows, "epoch") + 2**40 * (released >= self.request.created_us)
         keys: _Keys = np.maximum.accumulate(epochs + 1j * released)
         return keys
@@ -163,7 +166,8 @@ class _Scan:
         matches = (accepted >= self.request.since_us) & (accepted < self.request.before_us)
         if self._tree is not None and matches.any():
             matches &= true_rows(self._tree, batch)
-        is_last_wanted, matches[-1] = bool(matches[-1]), True
+        is_last_wanted = bool(matches[-1])
+        matches[-1] = True
         rows = batch if matches.all() else batch.take(fixed(np.flatnonzero(matches)))
         payloads = payloads_of(rows)
         if not is_last_wanted:
@@ -195,7 +199,7 @@ def _merged(
                 heads[source] = batch, keys_of(batch)
         if not heads:
             return
-        bound = np.sort([keys[-1] for _, keys in heads.values()])[0]
+        bound = np.sort([keys[-1] for _, keys in heads.values()])[0]  # no later batch has rows below this key
         parts, drained = [], []
         for source, (batch, keys) in list(heads.items()):
             count = int(np.searchsorted(keys, bound, "right"))
@@ -226,7 +230,7 @@ def _columns(rows: pa.RecordBatch) -> StoredRows:
     """Convert rows to the columns of a Notify frame."""
     publishers = rows.column("publisher").dictionary_encode()
     origins = publishers.indices.to_numpy(), halves(rows.column("instance"))[:, 0], _ints(rows, "time_accepted")
-    is_new = np.ones(len(rows), np.bool_)
+    is_new = np.ones(len(rows), np.bool_)  # whether a row starts a run: its publisher, instance or time differs
     is_new[1:] = np.logical_or.reduce([column[1:] != column[:-1] for column in origins])
     codes, instances, times = (column[is_new].tolist() for column in origins)
     runs = list(zip(map(publishers.dictionary.to_pylist().__getitem__, codes), instances, times, strict=True))

@@ -17,6 +17,7 @@ from cluster.output.evaluate import COLUMNS, halves
 from cluster.wire.content import CONTENT, take_content
 from cluster.wire.results import PER_SEPARATOR
 
+# The type bytes of MessagePack. True is _FALSE + 1.
 _NIL, _FALSE, _FLOAT64, _UINT64, _INT64, _MAP16, _MAP32 = 0xC0, 0xC2, 0xCB, 0xCF, 0xD3, 0xDE, 0xDF
 _NO_BYTES = pa.scalar(b"", pa.binary())
 
@@ -58,6 +59,7 @@ def original_payloads(strings: pa.MapArray) -> pa.BinaryArray:
 
 def without_payloads(strings: pa.MapArray) -> pa.MapArray:
     """Return the column `strings` as it would be without `output.payloads`."""
+    # An entry that starts with PER_SEPARATOR belongs to a rule's result, and is not a payload.
     is_payload = pc.and_not(pc.equal(strings.keys, CONTENT), pc.starts_with(strings.items, PER_SEPARATOR))
     if not is_payload.true_count:
         return strings

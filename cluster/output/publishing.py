@@ -26,8 +26,8 @@ class ManifestPublisher:
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self._number = 0
-        self._published: tuple[int, int] | None = None
+        self._number = 0  # the NUMBER in the name of the latest copy
+        self._published: tuple[int, int] | None = None  # the line count and checksum of the last published manifest
         self._copies: list[str] = []
         """The copies that the last call has left, or none if it failed."""
 
@@ -52,13 +52,13 @@ class ManifestPublisher:
 
     def _check_not_ahead(self, manifest: Manifest) -> None:
         """Refuse to continue a log of which the store has an outdated manifest, as after a restore from a backup."""
-        found = read_newest(self._disk, manifest.slot)
-        if found.lines:  # each start raises the term, and a compaction leaves `next` unchanged
-            is_ahead = any(self._disk.size(path) < 0 for path in manifest.segments.keys() - found.segments.keys())
+        remote = read_newest(self._disk, manifest.slot)
+        if remote.lines:  # each start raises the term, and a compaction leaves `next` unchanged
+            is_ahead = any(self._disk.size(path) < 0 for path in manifest.segments.keys() - remote.segments.keys())
         else:  # a writer publishes before its first segment, so any segment has lost its manifest
             files = segment_files(self._disk).values()
             is_ahead = any(one.slot == manifest.slot and one.first >= manifest.next for one in files)
-        if is_ahead or found.term >= manifest.term or found.next > manifest.next:
+        if is_ahead or remote.term >= manifest.term or remote.next > manifest.next:
             raise ObjectStorageError(
                 f"{self._disk}: slot {manifest.slot} has newer segments or a newer manifest than the store: another "
                 "writer has taken over, or the store was restored from a backup and needs a new output.path"

@@ -23,16 +23,7 @@ from cluster.output.decoding import read_batches, read_segment
 from cluster.output.disk import Disk, ReadableDisk, open_disk
 from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.identity import log_ids
-from cluster.output.manifest import (
-    FOLDER,
-    Lost,
-    Manifest,
-    Segment,
-    newest,
-    read_manifest,
-    slot_folder,
-    slots_in,
-)
+from cluster.output.manifest import FOLDER, Lost, Manifest, Segment, newest, read_manifest, slot_folder, slots_in
 from cluster.output.schema import SCHEMA
 from cluster.output.segments import ROW_GROUP
 
@@ -164,13 +155,13 @@ class Log:
             return [read(segment, filter)]
         except FileNotFoundError:
             pass
-        own = (
+        same_rows = (
             (pc.field("offset") >= segment.first)
             & (pc.field("offset") <= segment.last)
             & (pc.field("time_accepted").cast(pa.date32()).cast(pa.string()) == segment.date)
         )
         if filter is not None:
-            own = own & filter
+            same_rows = same_rows & filter
         for _ in range(_ATTEMPTS):
             self.refresh_slot(segment.slot)
             manifest = self._manifests[segment.slot]
@@ -182,12 +173,12 @@ class Log:
                 one for one in self.segments(segment.slot, segment.first, segment.last + 1) if one.date == segment.date
             ]
             try:
-                found = [read(one, own) for one in holders]
+                results = [read(one, same_rows) for one in holders]
             except FileNotFoundError:
                 continue
-            if not found:
+            if not results:
                 raise OutputError("is no longer in the manifest, and no other segment has its rows", file=segment.path)
-            return found
+            return results
         raise OutputError("keeps being compacted while it is read", file=segment.path)
 
     def rows(self, slot: int, first: int, stop: int, columns: list[str] | None = None) -> Iterator[pa.Table]:
@@ -195,15 +186,15 @@ class Log:
 
         Offsets ascend within a segment, but segments of different days may overlap. Raises as `read`.
         """
-        there = self._manifests[slot]
-        if first < there.first:
-            raise OffsetsGoneError(slot, first, there.first)
+        manifest = self._manifests[slot]
+        if first < manifest.first:
+            raise OffsetsGoneError(slot, first, manifest.first)
         for segment in self.segments(slot, first, stop):
             inside = first <= segment.first and segment.last < stop
-            wanted = None if inside else range(first, stop)
+            offsets = None if inside else range(first, stop)
             empty = True
-            for found in self._resolve(segment, None, partial(self._batches, columns=columns, offsets=wanted)):
-                for batch in found:
+            for batches in self._resolve(segment, None, partial(self._batches, columns=columns, offsets=offsets)):
+                for batch in batches:
                     empty = False
                     yield pa.Table.from_batches([batch]).select(columns or SCHEMA.names)
             if empty:

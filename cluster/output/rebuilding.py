@@ -46,16 +46,19 @@ def _rebuild(disk: LocalDisk, slot: int) -> None:
 
     from cluster.output.segments import describe_segment
 
-    folder, extent, old = slot_folder(slot), read_extent(disk, disk, slot), Manifest(inherited=None)
+    folder = slot_folder(slot)
+    extent = read_extent(disk, disk, slot)
+    old = Manifest(inherited=None)
     name = newest(disk.names(folder))
     data = b"" if name is None else disk.read(f"{folder}/{name}")
     with suppress(OutputError):
-        read_on(old, data, "")
+        read_on(old, data, "")  # applies the lines before the first damaged one
     files = {path: one for path, one in segment_files(disk).items() if one.slot == slot}
     term = max(extent.term, int(name.split("-")[1]) if name else 0, *(one.term for one in files.values()))
     write_whole(disk, folder, DAMAGED + (name or manifest_name(term, 0)), data)
     listed: list[Segment] = []
     bad = {path for path in files.keys() & old.segments if zlib.crc32(disk.read(path)) != old.segments[path].checksum}
+    # Of overlapping segments the first one wins, so intact ones come first, and among those the newest.
     for path in sorted(files, key=lambda path: (path not in bad, files[path].term, files[path].number), reverse=True):
         content = b"" if path in old.segments else disk.read(path)
         try:
@@ -66,9 +69,11 @@ def _rebuild(disk: LocalDisk, slot: int) -> None:
         except (pa.ArrowException, OSError) as error:
             if isinstance(error, MemoryError):  # like a failed read, it is no proof of damage
                 raise
-        disk.rename(path, path.replace("/", f"/_{DAMAGED}"))
-    now_us, end = time.time_ns() // 1000, max(extent.sealed, old.next, *(one.last + 1 for one in listed))
+        disk.rename(path, path.replace("/", f"/_{DAMAGED}"))  # it is superseded or unreadable
+    now_us = time.time_ns() // 1000
+    end = max(extent.sealed, old.next, *(one.last + 1 for one in listed))
     first = min((one.first for one in listed), default=end)
+    # Readers are warned of a loss, unless the extent confirms the log's end and no offset before it is missing.
     is_complete = (extent.term, extent.sealed) == (term, end) and sum(one.rows for one in listed) == end - first
     manifest = Manifest(slot, term + 1, old.claim, first, end, expired=first, inherited=old.inherited, lost=old.lost)
     manifest.segments = {one.path: one for one in listed}

@@ -73,13 +73,13 @@ def attribute_columns(rows: Sequence[Mapping[str, Value]]) -> dict[str, pa.Array
     for kind, (name, convert) in enumerate(_CONVERSIONS):
         chosen = kinds == kind
         at = np.flatnonzero(chosen)
-        own_begins, own_names = np.searchsorted(at, begins), names.take(fixed(at))
+        kind_begins, kind_names = np.searchsorted(at, begins), names.take(fixed(at))
         if convert is None:
-            columns[name] = lists(name, own_begins, own_names)
+            columns[name] = lists(name, kind_begins, kind_names)
         else:
             items = convert(list(compress(values, chosen.tobytes())) if len(at) else [])
-            offsets = fixed(own_begins, np.int32, pa.int32())
-            columns[name] = pa.MapArray.from_arrays(offsets, own_names, items, type=SCHEMA.field(name).type)
+            offsets = fixed(kind_begins, np.int32, pa.int32())
+            columns[name] = pa.MapArray.from_arrays(offsets, kind_names, items, type=SCHEMA.field(name).type)
     return columns
 
 
@@ -122,7 +122,7 @@ def lists(name: str, begins: Any, values: pa.Array) -> pa.Array:
 
 def decimals(numbers: Sequence[int]) -> pa.Array:
     """Build an Arrow decimal array from integers between -2**63 and 2**64 - 1."""
-    halves = np.zeros((len(numbers), 2), np.uint64)
+    halves = np.zeros((len(numbers), 2), np.uint64)  # the low and high 64 bits, in two's complement
     if min(numbers, default=0) >= 0:
         halves[:, 0] = array("Q", numbers)
     else:
@@ -155,13 +155,13 @@ def attributes_of(row: Mapping[str, Any]) -> dict[str, Value]:
     `row` is a dict from `Table.to_pylist()` or pyspark's `Row.asDict()`, with the columns numbers, integers, strings,
     flags and nulls.
     """
-    found: dict[str, Value] = {}
+    attributes: dict[str, Value] = {}
     for name in ("numbers", "strings", "flags"):
-        found.update(row[name] or ())
+        attributes.update(row[name] or ())
     integers = row["integers"] or ()
     for name, value in integers.items() if isinstance(integers, Mapping) else integers:
-        found[name] = int(value) if isinstance(value, Decimal) else value
+        attributes[name] = int(value) if isinstance(value, Decimal) else value
     for name in row["nulls"] or ():
-        found[name] = None
-    found.pop(PER_ATTRIBUTE, None)
-    return found
+        attributes[name] = None
+    attributes.pop(PER_ATTRIBUTE, None)
+    return attributes

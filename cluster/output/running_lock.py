@@ -27,7 +27,7 @@ def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
     Raises:
         OutputError: An external process is still sealing the log after `wait_s`.
     """
-    held = wait_for_lock(local, True, wait_s)
+    held = wait_for_lock(local, shared=True, wait_s=wait_s)
     if held is None:
         raise OutputError(f"another process is sealing the log, and did not finish within {wait_s:g} s", file=RUNNING)
     return held

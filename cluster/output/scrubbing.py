@@ -20,17 +20,19 @@ from cluster.output.errors import OutputError
 from cluster.output.extent import read_extent
 from cluster.output.manifest import DAMAGED, Manifest, read_newest, slot_folder, slots_in
 
-STEP_BYTES = 16 << 20
-AGAIN_S = 86_400.0
+STEP_BYTES = 16 << 20  # how much one step reads of a log's unchanged files
+AGAIN_S = 86_400.0  # the interval at which an unchanged file is verified
 OTHERS_S = 60.0
-_RETRY = -1.0
+_RETRY = -1.0  # in place of a due time: the last read failed
+_CHANGED = 0  # in place of a modification time: differs from the file's, and so forces a check
 
 
 class Scrubber:
     """Checks one exit point's log. The lowest running exit point also checks logs without a writer, every OTHERS_S."""
 
     def __init__(self, disk: LocalDisk) -> None:
-        self._disk, self._others_s = disk, -math.inf
+        self._disk = disk
+        self._others_s = -math.inf  # when the other logs were last due
         self._verified: dict[int, dict[str, tuple[int, float]]] = {}
         """By slot and path, the file's modification time when it was last read, and when to read it again."""
         self.sound: set[str] = set()
@@ -42,7 +44,8 @@ class Scrubber:
         if is_due := now_s - self._others_s >= OTHERS_S:
             self._others_s = now_s
         slots = slots_in(disk) if is_due else []
-        for slot in () if any(left_behind(disk, one) for one in slots if one < own.slot) else slots:
+        is_lowest_writer = not any(left_behind(disk, one) for one in slots if one < own.slot)
+        for slot in slots if is_lowest_writer else ():
             extent = read_extent(disk, disk, slot)
             if slot != own.slot and not left_behind(disk, slot):
                 try:
@@ -74,8 +77,8 @@ class Scrubber:
                 modified_ns, size = stat.st_mtime_ns, stat.st_size
             except OSError:
                 modified_ns = size = -1
-            known = modified_ns if size == one.bytes else 0, -math.inf  # a wrong size forces a check now
-            known_ns, due_s = verified.setdefault(one.path, known)
+            initial_ns = modified_ns if size == one.bytes else _CHANGED
+            known_ns, due_s = verified.setdefault(one.path, (initial_ns, -math.inf))
             if known_ns == modified_ns and (now_s < due_s or budget <= 0):
                 continue
             verified[one.path] = modified_ns, now_s + AGAIN_S
@@ -91,4 +94,4 @@ class Scrubber:
                 if due_s == _RETRY:
                     yield one.path, f"cannot be read: {error.strerror}"
                 else:
-                    verified[one.path] = 0, _RETRY
+                    verified[one.path] = _CHANGED, _RETRY

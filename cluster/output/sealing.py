@@ -86,20 +86,22 @@ class _Group:
         self._runs = [run for batch in batches for run in batch.runs]
         self._hits = [hits for batch in batches for hits in batch.hits]
         counts = _ints(self._runs, "count")
-        run_begins = counts.cumsum() - counts
-        first_runs = np.cumsum([0, *(len(batch.runs) for batch in batches[:-1])])
+        run_begins = counts.cumsum() - counts  # a *place* is an index into the publications of all runs
+        first_runs = np.cumsum([0, *(len(batch.runs) for batch in batches[:-1])])  # by record
         entry_counts = [sum([len(hits.matched) for hits in batch.hits]) // 4 for batch in batches]
         places = self._joined("matched") + run_begins[first_runs].repeat(entry_counts)
         places, entries, place_of_entry = np.unique(places, return_index=True, return_inverse=True)
-        runs = np.searchsorted(run_begins, places, "right") - 1
+        runs = np.searchsorted(run_begins, places, "right") - 1  # the run of each matched publication
         in_run = places - run_begins[runs]
         is_row = in_run >= _ints(self._runs, "skipped")[runs]
+        # For each row: the index of its run, its index within that run, its first entry, and its record.
         self._run, self._in_run, self._entry = runs[is_row], in_run[is_row], entries[is_row]
         self._record = np.searchsorted(first_runs, self._run, "right") - 1
         self._row_of_entry = np.where(is_row, is_row.cumsum() - 1, -1)[place_of_entry]
         """-1 for the entries of duplicates, which are not stored."""
 
     def _joined(self, field: str, kind: Any = U32) -> _Column:
+        """Concatenate one column of all `MatcherHits`."""
         return np.frombuffer(b"".join(map(attrgetter(field), self._hits)), kind).astype(np.int64)
 
     def table(self, slot: int, names: Mapping[int, str], yield_gil: Callable[[], None]) -> pa.Table:
@@ -135,7 +137,7 @@ class _Group:
         # Each key holds a row, a client's rank and a subscription number, so that one sort orders all three.
         width = max(len(clients), 1)
         keys = (rows * width + client_codes).repeat(matches) << SUBSCRIPTION_BITS | self._joined("numbers")
-        keys = np.sort(keys[keys >= 0])
+        keys = np.sort(keys[keys >= 0])  # duplicates have the row -1, and so a negative key
         id_rows, codes = np.divmod(keys >> SUBSCRIPTION_BITS, width)
         ids = clients[codes] << SUBSCRIPTION_BITS | keys & (1 << SUBSCRIPTION_BITS) - 1
 

@@ -56,21 +56,21 @@ def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
         use_dictionary=["publisher", "epoch", "slot", *_LEAVES],
         write_statistics=["offset", "slot", "epoch", "publisher", "sequence", "time_accepted", "time_released"],
     ) as writer:
-        waiting: list[pa.Table] = []
+        row_group: list[pa.Table] = []
         size = 0
         for table in tables:
-            own = table.nbytes
-            if waiting and size + own > ROW_GROUP_BYTES:
-                writer.write_table(pa.concat_tables(waiting))
-                waiting, size = [], 0
-            waiting.append(table)
+            table_bytes = table.nbytes
+            if row_group and size + table_bytes > ROW_GROUP_BYTES:
+                writer.write_table(pa.concat_tables(row_group))
+                row_group, size = [], 0
+            row_group.append(table)
             rows += len(table)
-            size += own
-            if size >= ROW_GROUP_BYTES or sum(map(len, waiting)) >= ROW_GROUP:
-                writer.write_table(pa.concat_tables(waiting))
-                waiting, size = [], 0
-        if waiting:
-            writer.write_table(pa.concat_tables(waiting))
+            size += table_bytes
+            if size >= ROW_GROUP_BYTES or sum(map(len, row_group)) >= ROW_GROUP:
+                writer.write_table(pa.concat_tables(row_group))
+                row_group, size = [], 0
+        if row_group:
+            writer.write_table(pa.concat_tables(row_group))
     data: bytes = sink.getvalue().to_pybytes()
     return data, rows
 
@@ -92,7 +92,7 @@ class MemoryTaken:
 
     def __init__(self) -> None:
         self.memory = self.step = 0
-        self._rows = self._bytes = 0
+        self._rows = self._bytes = 0  # of the current window of at most STEP_ROWS rows
 
     def add(self, table: pa.Table) -> None:
         for first in range(0, len(table), STEP_ROWS):

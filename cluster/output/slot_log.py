@@ -72,7 +72,7 @@ class SlotLog:
         self._locks = disk if locks is None else locks
         self._folder = slot_folder(slot)
         self._lock = f"{self._folder}/lock"
-        self._made = 0
+        self._made = 0  # the number of segments written, which makes their names unique
         with self._locks.locked(self._lock):
             name = newest(self._manifests.names(self._folder))
             self.manifest = Manifest(slot=slot)
@@ -87,8 +87,8 @@ class SlotLog:
                         found=held.incarnation,
                     )
             # Write-ahead files can outlive their manifest, and a repeated term would overwrite them.
-            used = [parts[1] for one in self._locks.names(self._folder) if (parts := file_named(one))]
-            self.manifest.term = max([self.manifest.term, *used]) + 1
+            terms = [parts[1] for one in self._locks.names(self._folder) if (parts := file_named(one))]
+            self.manifest.term = max([self.manifest.term, *terms]) + 1
             self.manifest.claim = claim
             self._begin(0)
 
@@ -104,7 +104,8 @@ class SlotLog:
         line, chain = encode_line(checkpoint, 0)
         name = manifest_name(self.term, roll)
         write_whole(self._manifests, self._folder, name, line)
-        self._name, self._roll, self._checksum = name, roll, zlib.crc32(line)
+        self._name, self._roll = name, roll  # `roll` counts the manifest files of this term
+        self._checksum = zlib.crc32(line)  # of the whole file, for `repair`
         self.manifest.lines, self.manifest.chain, self.manifest.end = 1, chain, len(line)
         for old in self._manifests.names(self._folder):
             if manifest_named(old.removeprefix("_")) is not None and old != name:
@@ -156,6 +157,7 @@ class SlotLog:
                 raise FencedError(f"the writer of term {self.term} has been replaced in slot {self.slot}")
             path = f"{self._folder}/{self._name}"
             lines_max = min(LINES_MAX, LINES_SLACK + 2 * len(self.manifest.segments))
+            # An unexpected size means that a failed write has left bytes after which no line may follow.
             if self.manifest.lines >= lines_max or self._manifests.size(path) != self.manifest.end:
                 self._begin(self._roll + 1)
                 path = f"{self._folder}/{self._name}"

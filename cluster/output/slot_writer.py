@@ -58,6 +58,7 @@ REWRITE_BYTES = 32 << 10
 
 A file is rewritten once it exceeds this size plus four times its live data.
 """
+_ENTRY_BYTES = 40  # the estimated size of one client id or watermark in those files
 
 CHUNK_BYTES = 64 << 20
 """Maximum estimated size of the rows converted to Parquet at once.
@@ -113,52 +114,56 @@ class SlotWriter:
         self._local = local
         self._folder = slot_folder(slot)
         self._payloads_path = f"{self._folder}/{PAYLOADS_FILE}"
-        self._mutex = threading.Lock()
-        self._syncing = threading.Lock()
+        self._mutex = threading.Lock()  # guards the fields that the threads share
+        self._syncing = threading.Lock()  # keeps the file of client ids from being replaced during a sync
         if not is_store and disk.size(STORE_MARKER) < 0:  # otherwise `disk` has only copies of the manifest
             check_manifest(disk, local, slot)
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
-        self._number = 0
+        self._number = 0  # the number in the name of the latest file
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
         self._extent = extent = read_extent(disk, local, slot)
-        last = f"{self._folder}/{file_name('wal', extent.term, extent.number)}"
+        last_path = f"{self._folder}/{file_name('wal', extent.term, extent.number)}"
         if extent.next > self.log.manifest.next:
-            local.append(last).close()  # if the file is missing, sealing an empty one records the loss
-        old = read_wal(local, slot, self.log.manifest.next, skip_marked=True, written=extent.next)
-        for found in old:
-            if found.path == last:
-                found.next = max(found.next, extent.next)
-            file = local.append(found.path)
+            local.append(last_path).close()  # if the file is missing, sealing an empty one records the loss
+        recovered_files = read_wal(local, slot, self.log.manifest.next, skip_marked=True, written=extent.next)
+        for recovered in recovered_files:
+            if recovered.path == last_path:
+                recovered.next = max(recovered.next, extent.next)
+            file = local.append(recovered.path)
             file.sync()  # recovered rows must be as durable as acknowledged ones
             file.close()
-        self.next = max([self.log.manifest.next, *(file.next for file in old)])
-        self._synced_next = self.next
-        self._names: dict[int, str] = {}
+        self.next = max([self.log.manifest.next, *(file.next for file in recovered_files)])
+        self._synced_next = self.next  # the offset after the last synced row
+        self._names: dict[int, str] = {}  # client ids by client key
         self._inherited: dict[int, str] = {}  # client ids from the previous writer, for recovered rows only
         for record in read_records(local, slot, "names"):
             if isinstance(record, Names):
                 self._inherited.update(record.names)
         self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are kept for one more file
         self._marks = marks_in([], read_records(local, slot, "marks"))
-        self._finished: list[Key] = []
+        self._finished: list[Key] = []  # becomes `_Closed.finished` at the next rotation
         present = local.names(self._folder)
         self._keeps_payloads = PAYLOADS_FILE in present
         marked = marked_files(self._folder, present)
         self._closed = deque(
             _Closed(one, None, 0, local.size(one), is_recovered=True, is_marked=True) for one in marked
         )
-        self._closed += (_Closed(one.path, None, one.next, local.size(one.path), is_recovered=True) for one in old)
-        self._taken = {file.path: file for file in old}
-        self._appended = 0
+        self._closed += (
+            _Closed(one.path, None, one.next, local.size(one.path), is_recovered=True) for one in recovered_files
+        )
+        self._taken = {
+            file.path: file for file in recovered_files
+        }  # the contents of the recovered files, until they are sealed
+        self._appended = 0  # counts records, not rows
         self._file, self._path = self._create_wal()
-        self._begun = self._begin_wal(self._file)
+        self._begun = self._begin_wal(self._file)  # the size of the current file's header
         self._file.sync()
-        self._unsynced: list[File] = []
-        self._synced = 0
+        self._unsynced: list[File] = []  # rotated files that the next sync flushes and closes
+        self._synced = 0  # the synced bytes of the current file
         self._names_file, self._names_path = self._begin_names({})
-        self._names_written = True
+        self._names_written = True  # whether the file of client ids needs a sync
         self._marks_file, self._marks_path = self._begin_marks()
-        self._obsolete = [
+        self._obsolete = [  # earlier writers' files of client ids and watermarks, and temporary ones
             f"{self._folder}/{name}"
             for name in local.names(self._folder)
             if (parts := file_named(name.removeprefix("_"))) is not None
@@ -193,18 +198,18 @@ class SlotWriter:
             OSError: The write failed. If the disk is full, nothing was appended: retry, or call `dropped`.
         """
         with self._mutex:
-            position, following = self._file.position, self.next
+            position, next_offset = self._file.position, self.next
             records = []
             for matched in batch:
-                records.append(encode_record(Rows(following, released_us, self._synced, matched)))
-                following += matched.rows
+                records.append(encode_record(Rows(next_offset, released_us, self._synced, matched)))
+                next_offset += matched.rows
             try:
                 self._file.write(b"".join(records))
             except OSError as error:
                 if is_disk_full(error):
                     self._file.cut(position)
                 raise
-            self.next = following
+            self.next = next_offset
             self._appended += len(batch)
             return self._appended
 
@@ -265,17 +270,17 @@ class SlotWriter:
     def _sync(self) -> int:
         with self._mutex:
             appended, file, position = self._appended, self._file, self._file.position
-            before, self._unsynced, following = self._unsynced, [], self.next
+            rotated, self._unsynced, next_offset = self._unsynced, [], self.next
             names = self._names_file if self._names_written else None
             self._names_written = False
-        for one in before:
+        for one in rotated:
             one.sync()
             one.close()
         if names is not None:
             names.sync()
         file.sync()
         with self._mutex:
-            self._synced_next = following
+            self._synced_next = next_offset
             if file is self._file:
                 self._synced = max(self._synced, position)
         return appended
@@ -376,14 +381,14 @@ class SlotWriter:
 
     def _seal(self, closed: _Closed, yield_gil: Callable[[], None]) -> None:
         try:
-            found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path, closed.next)
+            contents = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path, closed.next)
         except FileNotFoundError:
-            found = WalFile(closed.path)
-        kept = f"{self._folder}/{DAMAGED}{closed.path.rpartition('/')[2]}"
-        stop = max(closed.next, found.next)
+            contents = WalFile(closed.path)
+        damaged_path = f"{self._folder}/{DAMAGED}{closed.path.rpartition('/')[2]}"
+        stop = max(closed.next, contents.next)
         # An attempt that was ended by a crash or a full disk may have sealed some of the rows already.
-        rows = [one for one in found.rows if one.offset >= self.log.manifest.next]
-        lost = self._lost(found, stop, kept)
+        rows = [one for one in contents.rows if one.offset >= self.log.manifest.next]
+        lost = self._lost(contents, stop, damaged_path)
         if rows or lost or stop > self.log.manifest.next:
             with self._mutex:
                 names = {**self._inherited, **self._names}
@@ -392,19 +397,19 @@ class SlotWriter:
             chunks = list(_chunks(rows)) or [[]]
             ends = [*(chunk[0].offset for chunk in chunks[1:]), max(stop, self.log.manifest.next)]
             for chunk, end in zip(chunks, ends, strict=True):
-                gone = [one for one in lost if self.log.manifest.next <= one.first < end]
+                lost_in_chunk = [one for one in lost if self.log.manifest.next <= one.first < end]
                 table = table_of_rows(self.slot, chunk, names, yield_gil, with_payloads=self._keeps_payloads)
-                for segment in self.log.seal(table, end, gone):
+                for segment in self.log.seal(table, end, lost_in_chunk):
                     self.sealed_rows += segment.rows
                     self.sealed_segments += 1
                     self.sealed_bytes += segment.bytes
             self.log.publish()
         # The watermarks must be durable before the file is deleted, because it is their only other record.
         if not closed.is_marked:
-            self._save_marks(found, closed.finished)
-        if found.damaged or any(one.file == kept for one in self.log.manifest.lost):
+            self._save_marks(contents, closed.finished)
+        if contents.damaged or any(one.file == damaged_path for one in self.log.manifest.lost):
             self._local.append(closed.path).close()  # it may be missing
-            self._local.rename(closed.path, kept)
+            self._local.rename(closed.path, damaged_path)
         else:
             self._local.remove(closed.path)
         if closed.is_marked:
@@ -444,7 +449,7 @@ class SlotWriter:
         fresh = self._marks.take_all([rows.matched for rows in file.rows])
         while len(self._marks) > MARKS_REMEMBERED:
             self._marks.evict_oldest()
-        deleted = [(*key, 0) for key in finished if self._marks.remove(key)]
+        deleted = [(*key, 0) for key in finished if self._marks.remove(key)]  # sequence 0 deletes a watermark
         record = _marks(self._marks, fresh)
         record.marks.extend(deleted)
         position = self._marks_file.position
@@ -455,7 +460,7 @@ class SlotWriter:
             if is_disk_full(error):
                 self._marks_file.cut(position)
             raise
-        if position > REWRITE_BYTES + 4 * 40 * len(self._marks):
+        if position > REWRITE_BYTES + 4 * _ENTRY_BYTES * len(self._marks):
             before, path = self._marks_file, self._marks_path
             self._marks_file, self._marks_path = self._begin_marks()  # on a full disk, the old file stays in use
             before.close()
@@ -468,7 +473,7 @@ class SlotWriter:
         return self._begin("names", encode_record(Names(list(names.items()), [])))
 
     def _rewrite_names(self) -> None:
-        if self._names_file.position <= REWRITE_BYTES + 4 * 40 * len(self._names):
+        if self._names_file.position <= REWRITE_BYTES + 4 * _ENTRY_BYTES * len(self._names):
             return
         with self._mutex:
             saved = dict(self._names)
@@ -513,12 +518,14 @@ def _chunks(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
     size = 0
     for one in rows:
         # Once decoded, a subscription id takes twice its encoded size, and a client id about four times.
-        own = sum(len(hits.payload) + 2 * len(hits.numbers) + 4 * len(hits.clients) for hits in one.matched.hits)
-        if chunk and size + own > CHUNK_BYTES:
+        record_bytes = sum(
+            len(hits.payload) + 2 * len(hits.numbers) + 4 * len(hits.clients) for hits in one.matched.hits
+        )
+        if chunk and size + record_bytes > CHUNK_BYTES:
             yield chunk
             chunk, size = [], 0
         chunk.append(one)
-        size += own
+        size += record_bytes
     if chunk:
         yield chunk
 

@@ -32,6 +32,7 @@ def subscribed_rows(filter: Filter, batch: pa.RecordBatch) -> evaluate.Truth:
         return np.asarray(pc.starts_with(batch.column("publisher"), prefix), np.bool_)
 
     def require(attribute: str, among: evaluate.Truth) -> None:
+        """Deselect the rows in `among` that match no `or` branch which names the attribute."""
         asking, places = conjunctions_naming(filter.normal_form, attribute), np.flatnonzero(rows & among)
         if not asking:
             rows[places] = False

@@ -49,11 +49,11 @@ SPLIT_AT = 4
 class TidySettings:
     """Compaction and retention limits; see `config.OutputSettings`."""
 
-    below_bytes: int = 8 << 20
-    to_bytes: int = 64 << 20
+    below_bytes: int = 8 << 20  # a smaller file counts as small
+    to_bytes: int = 64 << 20  # the maximum total size of the files that are merged into one
     age_s: int | None = None
     bytes: int | None = None
-    grace_s: float = 60.0
+    grace_s: float = 60.0  # how long a replaced file stays readable
     memory_bytes: int = 256 << 20
     """Segments are merged until their decoded size reaches this."""
     rows: int = 1 << 20
@@ -86,7 +86,7 @@ class Tidying:
     def __init__(self, log: SlotLog, settings: TidySettings) -> None:
         self._log = log
         self._settings = settings
-        self._going: deque[tuple[float, str]] = deque()
+        self._going: deque[tuple[float, str]] = deque()  # (time of deletion, path) of unlisted files, oldest first
         self._swept_s = self._fully_swept_s = -math.inf
         self.merged = 0
         self.expired = 0
@@ -163,9 +163,11 @@ class Tidying:
         folders = [name for name in self._log.disk.names("") if name.startswith("date=")]
         for folder in folders if days is None else folders[-days:]:
             keep_alive()
-            found = {f"{folder}/{name}": segment_named(name.removeprefix("_")) for name in self._log.disk.names(folder)}
-            own = [path for path, one in found.items() if one and one.slot == slot and one.term <= term]
-            self._delete_later([path for path in own if path not in known], now_s)
+            parsed = {
+                f"{folder}/{name}": segment_named(name.removeprefix("_")) for name in self._log.disk.names(folder)
+            }
+            ours = [path for path, one in parsed.items() if one and one.slot == slot and one.term <= term]
+            self._delete_later([path for path in ours if path not in known], now_s)
 
     def _expire(self, now_s: float, *, is_full: bool = False) -> bool:
         manifest = self._log.manifest
@@ -316,7 +318,7 @@ def _parts(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator
         while ahead is not None:
             size += ahead.nbytes
             count += len(ahead)
-            if count > len(ahead) and (size > memory_bytes or count > rows):
+            if count > len(ahead) and (size > memory_bytes or count > rows):  # a group's first table always fits
                 return
             table, ahead = ahead, None
             yield table

@@ -32,7 +32,7 @@ from cluster.output.write_ahead import file_named, read_wal
 class Finding(NamedTuple):
     problem: bool
     """True if data is lost, duplicated or corrupt, False for a note."""
-    slot: int
+    slot: int  # -1 if the finding belongs to no single slot
     file: str
     """The affected file, or empty if the finding concerns an exit point's whole log."""
     what: str
@@ -145,7 +145,7 @@ class _Duplicates:
     def __init__(self) -> None:
         self.numbers = NumberSet()
         self.count = 0
-        self.first = -1
+        self.first = -1  # the smallest duplicate, once `count` is positive
 
     def add(self, numbers: np.ndarray) -> None:
         again = self.numbers.add(numbers)
@@ -168,13 +168,13 @@ class _Offsets:
         found = self._found
         if found.count:
             yield Finding(True, slot, "", f"{found.count} offsets are duplicated, starting at {found.first}")
-        position, after = log.slots()[slot]
+        position, stop = log.slots()[slot]
         missing: list[tuple[int, int]] = []
         for one in sorted(log.lost(slot), key=lambda one: one.first):
             yield Finding(True, slot, one.file, f"offsets {one.first} to {one.last} were lost to damage")
-            missing.append(found.numbers.missing(position, min(one.first, after)))
+            missing.append(found.numbers.missing(position, min(one.first, stop)))
             position = max(position, one.last + 1)
-        missing.append(found.numbers.missing(position, after))
+        missing.append(found.numbers.missing(position, stop))
         gaps = [(count, least) for count, least in missing if count]
         if gaps:
             count = sum(count for count, _ in gaps)
@@ -204,7 +204,7 @@ def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray
     instances = table.column("instance").combine_chunks().dictionary_encode()
     sequences = int64s(table.column("sequence"))
     codes = [int64s(pa.chunked_array([one.indices.cast(pa.int64())])) for one in (names, instances)]
-    code = codes[0] * max(len(instances.dictionary), 1) + codes[1]
+    code = codes[0] * max(len(instances.dictionary), 1) + codes[1]  # one number per (publisher, instance)
     order = np.argsort(code, kind="stable")
     bounds = np.flatnonzero(np.diff(code[order])) + 1
     for group in np.split(order, bounds):

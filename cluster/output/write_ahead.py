@@ -111,32 +111,33 @@ class Scan:
 
 def scan(data: bytes, *, each_synced: bool = False, written: int = 0) -> Scan:
     """Extract the valid records from arbitrary bytes. `each_synced` means the writer synced after every record."""
-    found = Scan()
+    result = Scan()
     gaps: list[tuple[int, int]] = []
     position = 0
     while position < len(data):
         place = _record_at(data, position)
         if place is None:
-            after = data.find(MAGIC, position + 1)
+            after = data.find(MAGIC, position + 1)  # skip to the next valid record
             while after >= 0 and (place := _record_at(data, after)) is None:
                 after = data.find(MAGIC, after + 1)
             gaps.append((position, after if after >= 0 else len(data)))
             if place is None:
                 break
-        found.whole.append(place)
+        result.whole.append(place)
         position = place.end
-    rows = ((one.end, one.record) for one in found.whole if isinstance(one.record, Rows))
+    # Find the byte position up to which the file is known to have been synced.
+    rows = ((one.end, one.record) for one in result.whole if isinstance(one.record, Rows))
     synced = max((end if record.offset < written else record.synced for end, record in rows), default=0)
-    if each_synced and found.whole:
-        synced = found.whole[-1].begin
+    if each_synced and result.whole:
+        synced = result.whole[-1].begin
     for begin, end in gaps:
         if begin < synced:
-            found.damaged.append((begin, end))
+            result.damaged.append((begin, end))
         else:
-            found.torn = begin
-            found.whole = [one for one in found.whole if one.begin < begin]
+            result.torn = begin
+            result.whole = [one for one in result.whole if one.begin < begin]
             break
-    return found
+    return result
 
 
 def _record_at(data: bytes, position: int) -> Place | None:
@@ -172,7 +173,7 @@ class WalFile:
 
     path: str
     first: int = 0
-    """The file's first offset, even if those rows are corrupt."""
+    """The file's first offset, even if those rows are corrupt. -1 if the file has no valid record."""
     next: int = 0
     """The offset after the last valid row."""
     rows: list[Rows] = field(default_factory=list)
@@ -239,8 +240,8 @@ def _discard_after_tear(files: list[WalFile], sealed: int, written: int) -> None
         if file.first < 0:
             continue
         if end is not None and file.first > max(end, sealed):
-            promised = file.first <= written or any(rows.synced for later in files[at:] for rows in later.rows)
-            if not promised:
+            was_synced = file.first <= written or any(rows.synced for later in files[at:] for rows in later.rows)
+            if not was_synced:
                 file.discarded += sum(rows.matched.rows for rows in file.rows)
                 file.rows = []
                 file.first = file.next = max(end, sealed)
@@ -282,7 +283,7 @@ def read_records(disk: ReadableDisk, slot: int, kind: str) -> list[Record]:
         try:
             return [
                 place.record
-                for name in (chosen if kind == "names" else chosen[-1:])
+                for name in (chosen if kind == "names" else chosen[-1:])  # the newest marks file is complete
                 for place in scan(disk.read(f"{folder}/{name}"), each_synced=True).whole
             ]
         except FileNotFoundError:

@@ -28,7 +28,7 @@ Such keys can be crafted to cause hash collisions, which make decoding take quad
 _DECIMAL_FRACTION: Final = 4
 _TRANSPARENT_TAGS: Final = frozenset({0, 1, 28, 32, 103, 256, 258, 1004, 55799})
 """The CBOR tags whose content is used as it is: times, dates, URIs, coordinates, sets, and markers."""
-_REFERENCE_TAGS: Final = frozenset({25, 29})
+_REFERENCE_TAGS: Final = frozenset({25, 29})  # references to an earlier string or value
 
 _check_msgpack = msgspec.msgpack.Decoder(msgspec.Raw).decode
 
@@ -95,6 +95,7 @@ def mentions(payload: bytes, format_name: str, text: str) -> bool:
     """Return whether a CBOR or MessagePack payload that cannot be decoded may contain `text` as a string."""
     encoded = text.encode()
     size = len(encoded)
+    # A short string's length is added to its type byte. A longer one follows its length's last byte (header 0).
     short_headers = (0x40, 0x60) if format_name == "cbor" else (0xA0,)
     if any(bytes([(header + size) % 256]) + encoded in payload for header in (0, *short_headers)):
         return True

@@ -11,7 +11,7 @@ DEGREES_MAX: Final = {"lat": 90, "lon": 180}
 _DEGREES = re.compile(r"([\d.]+) *°?(?: *([\d.]+) *['′’])?(?: *([\d.]+) *(?:\"|″|”|''))? *([NSEW]?)")
 _CHARACTERS_MAX: Final = 40
 """Longer text is not matched against _DEGREES, which takes superlinear time."""
-_HEMISPHERES: Final = {"lat": ("N", "S"), "lon": ("E", "W")}
+_HEMISPHERES: Final = {"lat": ("N", "S"), "lon": ("E", "W")}  # (positive, negative)
 
 
 def degrees_of(name: str, text: str) -> float | None:
@@ -24,10 +24,11 @@ def degrees_of(name: str, text: str) -> float | None:
     if (number := number_of(text)) is not None:
         return float(number)
     found = _DEGREES.fullmatch(text.removeprefix("-")) if len(text) <= _CHARACTERS_MAX else None
-    if found is None or (found[4] and (text[0] == "-" or found[4] not in _HEMISPHERES[name])):
+    hemisphere = found[4] if found else ""
+    if found is None or (hemisphere and (text[0] == "-" or hemisphere not in _HEMISPHERES[name])):
         return None
     whole, minutes, seconds = (number_of(part or "0") for part in found.group(1, 2, 3))
     if whole is None or minutes is None or seconds is None or max(minutes, seconds) >= 60:
         return None
     degrees = round(whole + minutes / 60 + seconds / 3600, 7)
-    return -degrees if text[0] == "-" or found[4] == _HEMISPHERES[name][1] else degrees
+    return -degrees if text[0] == "-" or hemisphere == _HEMISPHERES[name][1] else degrees

@@ -1,6 +1,9 @@
 """Chooses the values of a decoded payload that become attributes, if the whole message is one publication.
 
 If it has several readings, `temp` is the newest value, and `0.temp`, `1.temp` and so on are those of each reading.
+
+`content` is the part of the payload at the payload rule's `root`, and the *envelope* is the rest. `Collector.copies`
+records which names hold the same value.
 """
 
 from __future__ import annotations
@@ -39,12 +42,13 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
         if content.skipped and not count and is_sparkplug_topic(topic):
             problem = UNKNOWN_ALIASES
     elif kind is list:
+        # A list of objects is a list of readings, unless its elements are name-value pairs.
         if content and type(content[-1]) is dict and not any(named_values(content[-1:])):
             count = len(content)
             if meaning.lists:
                 collector.add_members(content[-1].items())  # the last reading is the newest
                 if collector.copies is not None:
-                    collector.copies.append(("", str(count - 1)))
+                    collector.copies.append(("", str(count - 1)))  # the path "" is the top level
         collector.queue_list(content)
     elif content is not None:
         collector.add(meaning.value, content)

@@ -31,8 +31,8 @@ SENSOR_COMMUNITY_LIST: Final = "sensordatavalues"
 
 _VALUE_BYTES: Final = 12
 """An upper bound for an attribute's encoded size, apart from the characters of its name and string value."""
-_STEPS_PER_ATTRIBUTE: Final = 4
-_SKIPS_KEPT: Final = 16
+_STEPS_PER_ATTRIBUTE: Final = 4  # bounds the lists and list elements that are examined, relative to the capacity
+_SKIPS_KEPT: Final = 16  # the maximum length of `Collector.skips` without tracing
 _CUTS_EXAMINED: Final = 4096
 """Once a full publication has cost this many values, an object's further members are only counted."""
 _NO_SPACE: Final = "beyond the limits of a publication"
@@ -62,7 +62,10 @@ def encoded_bytes(attributes: dict[str, Value]) -> int:
 
 
 class Collector:
-    """Collects at most `capacity` attributes in `found`, and counts the values that it skips."""
+    """Collects at most `capacity` attributes in `found`, and counts the values that it skips.
+
+    With `traces`, it also records every skipped name and which names hold the same value, for `sharing.py`.
+    """
 
     __slots__ = (
         "_queued", "_string_bytes", "capacity", "copies", "cut", "found", "is_blind", "lists", "skipped", "skips",
@@ -86,7 +89,7 @@ class Collector:
         """The attribute, if any, that repeats the whole payload as text."""
         self.lists: list[tuple[int, int, str, list[Any], int]] = []
         """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth)."""
-        self._queued = 0
+        self._queued = 0  # the number of lists queued so far
 
     def add_members(self, members: Iterable[tuple[Any, Any]], prefix: str = "", depth: int = 0) -> None:
         """Add the scalars and nested objects among these names and values, and queue the lists.
@@ -176,13 +179,13 @@ class Collector:
                 has_names = self.copies is not None and not {dict, list}.isdisjoint(map(type, elements[len(taken) :]))
                 self.skip(prefix, count=length - len(taken), has_names=has_names)
             if taken and type(taken[0]) is dict:
-                short = "" if prefix == f"{SENSOR_COMMUNITY_LIST}." else prefix
-                self.add_members(named_values(taken), short, depth)
+                name_prefix = "" if prefix == f"{SENSOR_COMMUNITY_LIST}." else prefix
+                self.add_members(named_values(taken), name_prefix, depth)
                 if self.copies is not None:
                     named = ((at, name) for at, one in enumerate(taken) for name, _ in named_values([one]))
-                    self.copies += ((short + name, f"{prefix}{at}.value") for at, name in named)
+                    self.copies += ((name_prefix + name, f"{prefix}{at}.value") for at, name in named)
             self.add_members(zip(map(str, range(length)), taken, strict=False), prefix, depth)
-        listed = dict(list(found.items())[scalars:])
+        listed = dict(list(found.items())[scalars:])  # the attributes that came from lists
         if encoded_bytes(listed) > space_bytes:
             for name, value in listed.items():
                 if (size_bytes := encoded_bytes({name: value})) <= space_bytes:

@@ -143,7 +143,7 @@ def detect(payload: bytes) -> tuple[str, Any]:
 
     A short text or a number has the format "text".
     """
-    if payload[:1] > b"\x80" and not _is_utf_8(payload):
+    if payload[:1] > b"\x80" and not _is_utf_8(payload):  # all _CONTAINER_STARTS are above 0x80
         for name in binary_candidates(payload):
             with suppress(UndecodableError):
                 if _has_names(document := DECODERS[name](payload)):
@@ -157,10 +157,11 @@ def detect(payload: bytes) -> tuple[str, Any]:
         return "ultralight", batch
     if not text or (short := short_text(payload)) is None:
         raise UndecodableError(OPAQUE)
-    return "text", number_if_obvious(short) if short[0] < "A" else short
+    return "text", number_if_obvious(short) if short[0] < "A" else short  # digits and signs sort before letters
 
 
 def _is_utf_8(payload: bytes) -> bool:
+    # No multi-byte character starts with a byte below 0xC2.
     return payload[0] >= 0xC2 and "\ufffd" not in payload.decode(errors="replace")
 
 
@@ -174,4 +175,5 @@ def _has_names(document: Any) -> bool:
 
 
 def _has_number(batch: DecodedReadings) -> bool:
+    """Return whether any value is neither text nor BROKEN, which is NaN and so differs from itself."""
     return any(type(value) is not str and value == value for one in batch.readings for _, value in one.values)

@@ -41,17 +41,18 @@ def decode_lines(text: str) -> DecodedReadings:
         if not (line := written.strip()) or line[0] == "#":
             continue
         found = _LINE.fullmatch(line)
-        if found is None or "=" not in found[3]:
+        if found is None or "=" not in found[3]:  # the line is malformed, or has no field
             skipped += 1
             continue
-        measurement = _unescaped(found[1])
-        fields = [(name, _field(value)) for name, value in _pairs(found[3])]
+        raw_measurement, raw_tags, raw_fields, timestamp = found.groups()
+        measurement = _unescaped(raw_measurement)
+        fields = [(name, _field(value)) for name, value in _pairs(raw_fields)]
         # Many senders write `temperature value=21.5`, where only the measurement names the quantity.
         if copied := [(measurement, value) for name, value in fields if name == "value"]:
             fields += copied
             copies.add(("value", measurement))
-        tags: Pairs = [(name, _unescaped(value)) for name, value in _pairs(found[2])]
-        time_s = seconds_at(number_of(found[4])) if found[4] else None
+        tags: Pairs = [(name, _unescaped(value)) for name, value in _pairs(raw_tags)]
+        time_s = seconds_at(number_of(timestamp)) if timestamp else None
         readings.append(Measured([("measurement", measurement), *fields], tags, time_s))
     return DecodedReadings(readings, skipped, frozenset(copies))
 

@@ -8,6 +8,10 @@
 If two sources provide the same name, the first of these wins: the topic, the device table, the rule's `attributes`, the
 payload's own values, the values outside the rule's `root`, and values in lists. When a publication is full,
 values are dropped in the opposite order.
+
+A topic's *meaning* is what its payload rule prescribes (`rules.py`). `capacity` is the number of attributes left for
+the payload, after `topic` and the captured topic levels. Simple JSON takes the fast `_read_*` paths, and the rest goes
+through a `Collector`. With `traces`, that also records *copies*: pairs of names that hold the same value.
 """
 
 from __future__ import annotations
@@ -55,7 +59,7 @@ PUBLICATION_BYTES: Final = 1 << 20
 
 _KNOWN_TOPICS = 200_000
 _KNOWN_TOPIC_LENGTH: Final = 256
-_WORD_BYTES: Final = 16
+_WORD_BYTES: Final = 16  # the longest payload that `_read_word` takes
 _LITERALS: Final = (b"true", b"false", b"null")
 _BACKSLASH: Final = ord("\\")
 _WITHOUT_RULE: Final = TopicMeaning({})
@@ -130,7 +134,7 @@ class PayloadReader:
         self.losses = DecodingLosses()
         self.sparkplug = SparkplugDecoder()
         self._sparkplug_topics: set[str] = NO_SET
-        """The topics whose declarations the client needs if it moves."""
+        """The topics whose Sparkplug birth declarations must accompany the client to another connection point."""
         self.client_id = ""
         """The publisher's client id, which is recorded with samples of undecodable payloads."""
         self.user: str | None = ""
@@ -194,11 +198,11 @@ class PayloadReader:
             return [self.attributes(topic, payload, taken, content_type)]
         capacity = self.attributes_max - taken - 1 - len(meaning.attributes)
         try:
-            found = self._read_flat_list(topic, payload, capacity) if meaning.is_plain else None
-            if found is None:
+            readings = self._read_flat_list(topic, payload, capacity) if meaning.is_plain else None
+            if readings is None:
                 message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
                 collectors, problem = self._split(message, capacity)
-                found = [one.finish() for one in collectors]
+                readings = [one.finish() for one in collectors]
                 if problem:
                     self.losses.record(topic, payload, self.client_id, meaning, problem)
                 if lossy := [one for one in collectors if one.skipped]:
@@ -207,9 +211,9 @@ class PayloadReader:
             self.losses.record(topic, payload, self.client_id, meaning, f"{error} and was refused")
             raise _refusal(error) from None
         levels = {**meaning.attributes, "topic": topic}
-        for one in found:
+        for one in readings:
             one.update(levels)
-        return found
+        return readings
 
     def attributes(
         self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
@@ -230,7 +234,7 @@ class PayloadReader:
         found = None
         if meaning.is_plain:
             last_object = payload.rfind(b"{")
-            if last_object == 0:
+            if last_object == 0:  # the only brace is the first byte, so nothing is nested
                 found = self._read_flat(payload, capacity)
             elif last_object > 0 and len(payload) < DECODED_BYTES:
                 found = self._read_nested(topic, payload, capacity, meaning)
@@ -280,7 +284,7 @@ class PayloadReader:
         meaning = self.meaning(topic)
         is_flat = meaning.is_plain and payload.rfind(b"{") == 0
         if is_flat and (found := self._read_flat(payload, self.attributes_max - 1 - len(meaning.attributes))):
-            return [Described({**found, **meaning.attributes, "topic": topic}, {}, 0, [], False)]
+            return [Described({**found, **meaning.attributes, "topic": topic}, {}, skipped=0, skips=[], is_blind=False)]
         message = _Message(topic, payload, meaning, content_type, user, _NOTHING_FIXED)
         return [described(*one) for one in self._read_again(message, traces=True)]
 
@@ -303,7 +307,7 @@ class PayloadReader:
 
     def meaning(self, topic: str) -> TopicMeaning:
         """Return how to read this topic's payloads, according to the first configured payload rule that matches."""
-        if not (self._rules or "spBv1.0/" in topic or "homeassistant/" in topic):
+        if not (self._rules or "spBv1.0/" in topic or "homeassistant/" in topic):  # see `presets.STANDARD_TOPICS`
             return _WITHOUT_RULE
         if (meaning := self._known.get(topic)) is None:
             meaning = meaning_of(topic, self._rules, _WITHOUT_RULE)
@@ -319,7 +323,7 @@ class PayloadReader:
         Allows for the payload being stored as base64.
         """
         stored_bytes = len(payload) if payload.isascii() else 4 * len(payload) // 3
-        return self._publication_bytes - stored_bytes - 2 * len(topic.encode()) - 256
+        return self._publication_bytes - stored_bytes - 2 * len(topic.encode()) - 256  # 256 is a margin for overhead
 
     def _read_flat(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
         """Decode a flat JSON object that is within all limits. Return None for any other payload.
@@ -388,7 +392,8 @@ class PayloadReader:
                     collector.whole = meaning.value
                 document, problem, count = add_document(collector, document, meaning, message.topic)
                 self._expand_lists(collector, message)
-                problem = problem or ("" if collector.found else NO_ROOT if meaning.root else NO_VALUES)
+                if not problem and not collector.found:
+                    problem = NO_ROOT if meaning.root else NO_VALUES
         if not meaning.is_plain:
             self._add_configured(collector, message, document)
         return problem, count
@@ -413,7 +418,8 @@ class PayloadReader:
                 problem = str(error)
         collectors: list[Collector] = []
         lost = Collector(capacity, self.string_bytes, traces=traces)  # counts what belongs to no reading
-        shared, envelope, size_bytes = lost, None, 0
+        shared, envelope = lost, None  # the latest envelope's attributes, and that envelope
+        size_bytes = 0
         # A group is a list of readings, and the envelope that surrounds them in the payload.
         for envelope, readings, skipped, copies in groups:
             if skipped and is_sparkplug_topic(message.topic):
@@ -499,11 +505,7 @@ class PayloadReader:
             collector.expand_lists(self.space_bytes(message.topic, payload))
 
     def _add_configured(self, collector: Collector, message: _Message, document: Any, own: Any = None) -> None:
-        """Add the attributes from the payload rule's mapping and from the device table.
-
-        Args:
-            own: The reading, if the message is split.
-        """
+        """Add the attributes from the rule's mapping and the device table. `own` is one reading of a split message."""
         meaning = message.meaning
         found, levels = collector.found, meaning.attributes | {"topic": message.topic}
         added: dict[str, Value] = {}
@@ -513,8 +515,8 @@ class PayloadReader:
                     if collector.is_valid(value):
                         added[name] = value
                         if collector.copies is not None:
-                            short = path.removeprefix(".".join((*meaning.root, "")))
-                            collector.copies += ((name, path), (name, short))
+                            path_below_root = path.removeprefix(".".join((*meaning.root, "")))
+                            collector.copies += ((name, path), (name, path_below_root))
                         break
             mapping.convert_numbers(found)
         if (devices := self.devices) is not None:

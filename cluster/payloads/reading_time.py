@@ -23,13 +23,13 @@ from cluster.wire.origin import ORIGIN_CLUSTER
 TIME: Final = "time"
 TIME_OFFSET: Final = "time_offset"
 """A device's time that is relative to the present, in seconds, as the reader of a split SenML pack names it."""
-OFFSET_MAX_S: Final = 2**28
+OFFSET_MAX_S: Final = 2**28  # in SenML, only smaller times are relative
 EDGE_TIME: Final = "edge.time"
 ORIGIN_TIME: Final = "origin.time"
 """Counts only together with ORIGIN_CLUSTER, because applications may use the name too."""
 STAMPS: Final = (TIME_OFFSET, EDGE_TIME, "edge.time_error", ORIGIN_TIME, "origin.instance", "origin.sequence")
 """The numeric attributes that brokers add, which are no measurements."""
-AHEAD_S: Final = 3_600
+AHEAD_S: Final = 3_600  # by default, a timestamp that is further in the future is a clock error
 COUNTER_MAX: Final = 10**8
 """A smaller number in `time` is an uptime, a duration or the time of an unset clock, and no timestamp."""
 YEAR_1_S: Final = -62_135_596_800
@@ -67,13 +67,15 @@ def reading_time_s(
         name: The attribute with the device's timestamp.
         ahead_s: A time that is further ahead of `accepted_s` is ignored as a clock error.
     """
-    own = attributes.get(name)
-    if own is not None and (_TEXT_TIME.fullmatch(own) if isinstance(own, str) else abs(own) >= COUNTER_MAX):
-        own_s = seconds_at(own)
-        if own_s is not None and (
-            COUNTER_MAX <= own_s <= accepted_s + ahead_s or ARCHIVE_S[0] <= own_s <= ARCHIVE_S[1]
+    timestamp = attributes.get(name)
+    if timestamp is not None and (
+        _TEXT_TIME.fullmatch(timestamp) if isinstance(timestamp, str) else abs(timestamp) >= COUNTER_MAX
+    ):
+        device_s = seconds_at(timestamp)
+        if device_s is not None and (
+            COUNTER_MAX <= device_s <= accepted_s + ahead_s or ARCHIVE_S[0] <= device_s <= ARCHIVE_S[1]
         ):
-            return own_s
+            return device_s
     sent_s = first_accepted_s(attributes, accepted_s) or accepted_s
     offset_s = attributes.get(TIME_OFFSET)
     if (type(offset_s) is float or type(offset_s) is int) and -OFFSET_MAX_S < offset_s < 0:

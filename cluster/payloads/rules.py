@@ -22,7 +22,7 @@ from cluster.wire.content import About
 AUTO: Final = "auto"
 """The format of a rule that leaves the format to be detected."""
 
-_PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")
+_PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")  # a placeholder: `{name}` or `{name...}`
 _STANDARD = re.compile(STANDARD_TOPICS)
 _STATE = re.compile(rb'\s*(?:\{\s*"state"\s*:\s*)?"?(?:(?P<online>online|true)|(?P<offline>offline|false))\b', re.I)
 _WILL = re.compile(rb'"_type"\s*:\s*"lwt"')
@@ -66,7 +66,7 @@ class TopicMeaning(msgspec.Struct, frozen=True):
     split: bool = False
     """Whether each reading of a message is a publication of its own."""
     side: About | None = None
-    """What the topic alone shows, if it is a side topic."""
+    """The kind of message and its device, on a side topic such as that for commands (`device_messages.py`)."""
 
     def about(self, payload: bytes) -> About | None:
         """Return the mark of a message on this topic, or None for an ordinary reading."""
@@ -104,7 +104,7 @@ class CompiledRule:
         self._sides = [(kind, re.compile(old), new) for kind, old, new in SIDE_TOPICS.get(rule.preset or "", ())]
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
-        self.general = TopicMeaning(
+        self.general = TopicMeaning(  # the part that is the same for all matching topics
             {}, root, rule.value, rule.format, rule.lists, mapping, is_plain, rule.preset is not None, rule.split
         )
 
@@ -124,13 +124,14 @@ class CompiledRule:
         for kind, pattern, replacement in self._sides:
             if not pattern.search(topic):
                 continue
-            if replacement == "#":
+            if replacement == "#":  # the topic belongs to no device
                 return About(kind)
             if found := self._pattern.fullmatch(pattern.sub(replacement, topic, 1)):
                 levels = {} if kind == "bridge" else dict(zip(self._names, found.groups(), strict=True))
                 levels.pop("name", None)  # a preset's level for the quantity
                 sources = self.general.mapping.sources.items() if self.general.mapping else ()
-                return About(kind, levels | {name: levels[at[0]] for name, at in sources if at and at[0] in levels})
+                mapped = {name: levels[paths[0]] for name, paths in sources if paths and paths[0] in levels}
+                return About(kind, levels | mapped)
         return None
 
 
@@ -183,12 +184,12 @@ def _topic_pattern(topic_filter: str) -> tuple[re.Pattern[str], tuple[str, ...]]
     levels = topic_filter.split("/")
     pattern, names = [], []
     for at, level in enumerate(levels):
-        found = _PLACE.fullmatch(level)
-        takes_rest = level == "#" or (found is not None and found[2] is not None)
+        placeholder = _PLACE.fullmatch(level)
+        takes_rest = level == "#" or (placeholder is not None and placeholder[2] is not None)
         if takes_rest and at < len(levels) - 1:
             raise ConfigError(f"{level} must be the last level")
-        if found is not None:
-            names.append(found[1])
+        if placeholder is not None:
+            names.append(placeholder[1])
             pattern.append("(.+)" if takes_rest else "([^/]*)")
         elif level in ("+", "#"):
             pattern.append("[^/]*" if level == "+" else ".*")

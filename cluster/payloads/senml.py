@@ -13,8 +13,8 @@ from cluster.payloads.decoded import BROKEN, DecodedReadings, Measured, Pairs, U
 from cluster.payloads.text import number_if_obvious
 
 _CBOR_LABELS: Final = dict(enumerate(("bs", "bv", "bu", "bt", "bn", "bver", "n", "u", "v", "vs", "vb", "s", "t"), -6))
-_BASE_FIELDS: Final = ("bn", "bt", "bu", "bv", "bs")
-_NAME_LABELS: Final = ("n", "bn", 0, -2)
+_BASE_FIELDS: Final = ("bn", "bt", "bu", "bv", "bs")  # base name, time, unit, value and sum
+_NAME_LABELS: Final = ("n", "bn", 0, -2)  # the numbers are the same labels in CBOR
 _VALUE_LABELS: Final = frozenset({"v", "vs", "vb", "s", 2, 3, 4, 5})
 _ABSOLUTE_FROM_S: Final = 2**28
 """Smaller times are relative to the present (RFC 8428, section 4.5.3)."""
@@ -36,8 +36,8 @@ def resolve_pack(pack: Any) -> DecodedReadings:
         raise UndecodableError("is not a SenML pack, which is a list of records")
     check_count(len(pack))
     base: dict[str, Any] = {}
-    readings: dict[tuple[str, float, int], Measured] = {}
-    repeats: dict[tuple[str, float, str], int] = {}
+    readings: dict[tuple[str, float, int], Measured] = {}  # by (base name, time, how often the name has occurred)
+    repeats: dict[tuple[str, float, str], int] = {}  # the occurrences of each (base name, time, name)
     copies: set[tuple[str, str]] = set()
     skipped = 0
     for raw_record in pack:

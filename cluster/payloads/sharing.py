@@ -19,7 +19,7 @@ class Described(NamedTuple):
     skips: list[tuple[str, str]]
     """The name and the reason for each of them, or for the list that it is in."""
     is_blind: bool
-    """Whether they may contain further names."""
+    """Whether the skipped values may contain names that `skips` does not list."""
 
 
 def described(attributes: dict[str, Value], collector: Collector) -> Described:
@@ -34,7 +34,7 @@ def described(attributes: dict[str, Value], collector: Collector) -> Described:
             if other in groups and groups[other] is not groups[name]:
                 merged = groups[name] | groups[other]
                 groups |= dict.fromkeys(merged, merged)
-    whole = {collector.whole} & attributes.keys()
+    whole = {collector.whole} & attributes.keys()  # the payload as text reveals every value except the topic
     shared = {name: (group | whole if name != "topic" else group) - {name} for name, group in groups.items()}
     shared = {name: one for name, one in shared.items() if one}
     return Described(attributes, shared, collector.skipped, collector.skips, collector.is_blind)

@@ -3,8 +3,8 @@
 The topic may have a prefix, such as one that a bridge has added.
 
 A birth message (NBIRTH, DBIRTH) declares each metric's name, data type and numeric alias. Later data messages may carry
-only the alias and the raw value, so the decoder stores the declarations. Connection points and links also save
-them: an edge node repeats its births when it reconnects, but behind another broker it never notices their restart.
+only the alias and the raw value, so the decoder stores the declarations. Connection points and links also save them
+to disk, because an edge node behind another broker does not notice their restart, and so does not repeat its births.
 
 Payloads are decoded before they are authorised, so declarations are stored per user. Otherwise a forged birth could
 rename another user's metrics. When the store is full, the user who occupies most of it loses the oldest declarations.
@@ -48,7 +48,7 @@ _SCHEMA: Final = {
 """The type, name and number of each field that the decoder uses. Strings are bytes, to tolerate invalid UTF-8."""
 _SIGNED_BITS: Final = {1: 8, 2: 16, 3: 32, 4: 64}
 """The width of each signed data type. Sparkplug sends these in unsigned fields, as two's complement."""
-_DATE_TIME: Final = 13
+_DATE_TIME: Final = 13  # the data type of a time in Unix milliseconds
 _ARRAY_CODES: Final = dict(enumerate("bhiqBHIQfd", 22))
 """The `struct` code of the elements of each numeric array type."""
 
@@ -106,7 +106,7 @@ class SparkplugDecoder:
 
         The inner key is the topic's levels without the message type. The least recently used entries come first.
         """
-        self._sizes: Counter[str] = Counter()
+        self._sizes: Counter[str] = Counter()  # the bytes of declarations per user
         self.size_bytes = 0
         self.changes: dict[tuple[str, tuple[str, ...]], _Declared | None] | None = None
         """The declarations that have yet to be saved, with None for evicted ones. None until `restore` is called."""
@@ -180,7 +180,7 @@ class SparkplugDecoder:
         _gather(message.metrics, "", metrics)
         levels, key = _levels(topic)[1], _key(topic)
         is_birth = levels[2:3] in (["NBIRTH"], ["DBIRTH"])
-        known = self._take(user, key)
+        known = self._take(user, key)  # `_store` puts them back as the most recently used
         declared = _declarations(metrics, len(topic)) if is_birth else known
         if user is not None and declared is not None:
             if self.changes is not None and declared is not known and declared != known:
@@ -192,16 +192,16 @@ class SparkplugDecoder:
         sent_ms = message.timestamp or max((metric.timestamp for _, metric in metrics), default=0)
         named: list[tuple[str, Any, Any]] = []
         skipped = 0
-        for written, metric in metrics:
-            if not (name := written or (names.get(metric.alias) if metric.HasField("alias") else "")):
+        for sent_name, metric in metrics:
+            if not (name := sent_name or (names.get(metric.alias) if metric.HasField("alias") else "")):
                 skipped += 1
                 continue
             if metric.HasField("template_value"):
-                if not written:  # the members of an instance that is identified by its alias
+                if not sent_name:  # the members of an instance that is identified by its alias
                     members: list[tuple[str, Any]] = []
                     _gather(metric.template_value.metrics, f"{name}.", members)
                     check_count(len(metrics) + len(members), METRICS_MAX)
-                    metrics += members
+                    metrics += members  # this loop visits them too
             else:
                 named.append((name, metric, _value(metric, metric.datatype or types.get(name, 0))))
         labels = (("message_type", levels[2]),) if source else ()
@@ -232,6 +232,7 @@ class SparkplugDecoder:
 
 
 def _key(topic: str) -> tuple[str, ...]:
+    """Identify the edge node or device of a topic, by all its levels except the message type."""
     prefix, levels = _levels(topic)
     return prefix + levels[0], *levels[1:2], *levels[3:]
 
@@ -250,14 +251,14 @@ def _readings(
             latest_ms[name] = max(latest_ms.get(name, 0), metric.timestamp or sent_ms)
     # A birth states what holds when it is sent, however long ago each value last changed.
     current_ms = sent_ms if is_birth else max(latest_ms.values(), default=sent_ms)
-    readings: dict[tuple[bool, int, bool, int], Measured] = {}
+    readings: dict[tuple[bool, int, bool, int], Measured] = {}  # by (is_current, time, is_live, repetition)
     repeats: Counter[tuple[str, int, bool]] = Counter()
     for name, metric, value in named:
         at_ms, is_live = metric.timestamp or sent_ms, not metric.is_historical
         is_older = splits and not is_birth and at_ms < current_ms - _SIMULTANEOUS_MS
         is_current = is_live and at_ms == latest_ms[name] and not is_older
         at_ms = current_ms if is_current else at_ms
-        repeats[name, at_ms, is_live] += splits
+        repeats[name, at_ms, is_live] += splits  # in a split message, a repeated name starts another reading
         if (key := (is_current, at_ms, is_live, repeats[name, at_ms, is_live])) not in readings:
             labels = (*blank.labels, ("historical", not is_live))
             readings[key] = blank._replace(values=[], time_s=at_ms / 1000 or None, labels=labels, is_live=is_live)

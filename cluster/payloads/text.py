@@ -36,7 +36,7 @@ _WINDOWS_1252: Final = {
 }
 
 _NUMBER = re.compile(r"[+-]?(?:(\d{1,20})|(?:\d{1,40}\.\d{0,40}|\.\d{1,40}|\d{1,40})(?:[eE][+-]?\d{1,3})?)", re.ASCII)
-CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)
+CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)  # identifiers that look like numbers
 _WITH_UNIT = re.compile(r"([+-]?[\d.,]{1,40})\s*(?:[^\d\s.,+xX-][^\d\s]{0,9}(?:(?<=m)[23](?:/[a-z]+)?)?)?")
 """Matches a number with an optional unit.
 
@@ -92,6 +92,7 @@ def short_text(payload: bytes) -> str | None:
         text = text.strip(PADDING)
     except UnicodeDecodeError:
         text = to_text(payload)
+        # Text must be at least two thirds ASCII.
         if 3 * len(text.encode("ascii", "ignore")) < 2 * len(text) or _PACKED_NUMBER.fullmatch(payload):
             return None  # most bytes are printable in Latin-1, so binary data would pass as text
     return text if text.isprintable() and text[:1] not in ("", "{", "[", '"') else None
@@ -102,7 +103,7 @@ def number_of(text: str) -> int | float | None:
     found = _NUMBER.fullmatch(text)
     if found is None:
         return None
-    if found[1] is not None:
+    if found[1] is not None:  # an integer
         return int(text) if -(2**63) <= int(text) < 2**64 else None
     return number if math.isfinite(number := float(text)) else None
 

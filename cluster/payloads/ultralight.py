@@ -28,7 +28,7 @@ def decode_measures(text: str) -> DecodedReadings:
         fields = [field.strip() for field in group.split("|")]
         has_time = not fields[0] or (fields[0][0].isdecimal() and len(fields) % 2 == 1)
         time_s = seconds_at(fields.pop(0)) if has_time else None
-        skipped += len(fields) % 2 == 1 and bool(fields[-1])
+        skipped += len(fields) % 2 == 1 and bool(fields[-1])  # a last name without a value
         pairs = zip(fields[::2], fields[1::2], strict=False)
         if values := [(name, _value(value)) for name, value in pairs]:
             readings.append(Measured(values, [], time_s))

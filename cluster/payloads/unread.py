@@ -34,11 +34,11 @@ _COMPRESSED: Final = (b"\x1f\x8b", b"\x78\x01", b"\x78\x9c", b"\x78\xda", b"\x28
 @dataclass(slots=True)
 class _Sample:
     client_id: str
-    start: bytes
+    start: bytes  # the payload's first KEPT_BYTES
     size_bytes: int
     problem: str
     meaning: TopicMeaning
-    count: int
+    count: int  # the number of unread payloads on this topic
 
 
 class DecodingLosses:
@@ -137,7 +137,8 @@ def _printable(payload: bytes) -> str:
     """Return the start of a payload as one line: text with escapes, or hexadecimal if it is binary."""
     start = payload[:SAMPLE_CHARACTERS]
     text = start.decode(errors="replace")
-    if 5 * sum(one == "\ufffd" or not (one.isprintable() or one.isspace()) for one in text) > len(text):
+    unprintable = sum(one == "\ufffd" or not (one.isprintable() or one.isspace()) for one in text)
+    if 5 * unprintable > len(text):
         start = start[: SAMPLE_CHARACTERS // 3]
         text = start.hex(" ")
     shown = "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)

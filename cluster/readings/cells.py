@@ -41,6 +41,7 @@ Cells that do not match their column's type are cached even if they are longer.
 NUMBER_LENGTH: Final = 400
 """Longer cells are treated as text: no valid number has so many digits, and int() would take quadratic time."""
 
+_SAFE_DIGITS: Final = 18  # an integer of this length always fits in 64 bits
 _MARKS = "\u00a0\u202f\u2009'\u2019"  # thousands separators other than comma and point
 _GROUP = f"[{_MARKS}]"
 _SHAPE = re.compile(
@@ -65,7 +66,7 @@ _SHAPE = re.compile(
 )
 _NEGATIVE = re.compile(r"(\d[^()+-]*)-|\((\d[^()+-]*)\)", re.ASCII)
 """Matches a negative number as accounting programs write it: `20.2-` or `(20.2)`."""
-_DECIMALS = re.compile(r"\.\d{1,2}(?!\d)|\.\d{4}", re.ASCII)
+_DECIMALS = re.compile(r"\.\d{1,2}(?!\d)|\.\d{4}", re.ASCII)  # a point that cannot be a thousands separator
 _PADDED = re.compile(r"\n-?0\d", re.ASCII)
 _WIDE = {0x2212: "-", **{code: chr(code - 0xFEE0) for code in range(0xFF0B, 0xFF1A)}}
 _INTEGER = re.compile(r"[+-]?(?:0|[1-9]\d*)", re.ASCII)
@@ -99,10 +100,10 @@ IS_NAME: Final = "is the column's name"
 class Evidence:
     """Counts how many cells of a CSV column look like integers, decimals, words and so on, to infer its type."""
 
-    __slots__ = ("_known", "_seen", "counts", "first")
+    __slots__ = ("_cache_limit", "_seen", "counts", "first")
 
     def __init__(self, columns: int = 1) -> None:
-        self._known = KNOWN_MAX // columns
+        self._cache_limit = KNOWN_MAX // columns
         self.counts: dict[str, int] = {}
         """The number of distinct cells of each lexical form (shape), such as integer or decimal comma."""
         self.first: dict[str, tuple[int, str]] = {}
@@ -113,7 +114,7 @@ class Evidence:
         new = set(cells) - self._seen
         if not new:
             return
-        if len(self._seen) > self._known:
+        if len(self._seen) > self._cache_limit:
             self._seen.clear()
         self._seen |= new
         counts = self.counts
@@ -141,38 +142,38 @@ def _plain_shape(cells: set[str]) -> str:
     if not text.isascii() or text.encode().translate(None, b"0123456789.-\n") or _PADDED.search("\n" + text):
         return ""
     try:
-        deque(map(float, cells), maxlen=0)
+        deque(map(float, cells), maxlen=0)  # only checks that every cell parses
     except ValueError:
         return ""
-    if max(map(len, cells)) >= 19:
+    if max(map(len, cells)) > _SAFE_DIGITS:
         return ""
     return "whole" if "." not in text else "point" if _DECIMALS.search(text) else ""
 
 
-def _typed(cell: str) -> str:
+def _to_ascii(cell: str) -> str:
     """Convert full-width digits and signs, and the Unicode minus, to ASCII."""
     return cell if cell.isascii() else cell.translate(_WIDE)
 
 
 def shape_of(cell: str) -> str:
     """Return a cell's lexical form: a group name of _SHAPE, `empty`, `missing`, `huge`, `word` or `mixed`."""
-    if cell.isdecimal() and cell[0] != "0" and len(cell) < 19 and cell.isascii():
+    if cell.isdecimal() and cell[0] != "0" and len(cell) <= _SAFE_DIGITS and cell.isascii():
         return "whole"
     cell = cell.strip()
     if not cell:
         return "empty"
     if len(cell) > NUMBER_LENGTH:
         return "word"
-    match = _SHAPE.fullmatch(_typed(cell))
+    match = _SHAPE.fullmatch(_to_ascii(cell))
     if match is None:
-        negative = _NEGATIVE.fullmatch(_typed(cell))
+        negative = _NEGATIVE.fullmatch(_to_ascii(cell))
         if negative and (shape := shape_of(negative[1] or negative[2])) in NUMBERS:
             return shape
         return "missing" if cell.lower() in MISSING else "mixed" if re.search(r"\d", cell) else "word"
     shape = match.lastgroup or "word"
-    if shape == "whole" and not INTEGER_MIN <= int(_typed(cell)) <= INTEGER_MAX:
+    if shape == "whole" and not INTEGER_MIN <= int(_to_ascii(cell)) <= INTEGER_MAX:
         return "huge"
-    if shape == "exponent" and not _is_in_range(float(_typed(cell)), cell):
+    if shape == "exponent" and not _is_in_range(float(_to_ascii(cell)), cell):
         return "code"
     return shape
 
@@ -212,9 +213,9 @@ class Column(dict[str, Value | Odd]):
 
     def __init__(self, name: str, kind: ColumnKind, decimal: str = ".", columns: int = 1) -> None:
         super().__init__()
-        self._known = KNOWN_MAX // columns
-        self._held = 0  # total characters in the cached cells
-        self._many = False  # whether the cache has overflowed
+        self._cache_limit = KNOWN_MAX // columns
+        self._cached_characters = 0
+        self._has_overflowed = False  # the cache is then of little use, so `read` tries to bypass it
         self.name = name
         self.kind = kind
         self.decimal = decimal
@@ -224,16 +225,16 @@ class Column(dict[str, Value | Odd]):
         """The cached cells that are empty."""
 
     def trim_cache(self) -> None:
-        if len(self) > self._known or self._held > self._known * KNOWN_LENGTH:
-            self._held = 0
-            self._many = True
+        if len(self) > self._cache_limit or self._cached_characters > self._cache_limit * KNOWN_LENGTH:
+            self._cached_characters = 0
+            self._has_overflowed = True
             self.clear()
             self.odd.clear()
             self.gaps.clear()
 
     def read(self, cells: Sequence[str]) -> list[Value | Odd]:
         """Parse a batch of cells. An empty cell gives EMPTY, and an invalid one an `Odd` with the reason."""
-        plain = self._read_plain(cells) if self._many else None
+        plain = self._read_plain(cells) if self._has_overflowed else None
         return list(map(self.__getitem__, cells)) if plain is None else plain
 
     def _read_plain(self, cells: Sequence[str]) -> list[Value | Odd] | None:
@@ -245,7 +246,7 @@ class Column(dict[str, Value | Odd]):
             texts = list(map(str.strip, cells))
             return None if self.name in texts or "" in texts else cast("list[Value | Odd]", texts)
         if self.decimal == ",":
-            text = text.replace(".", "?").replace(",", ".")
+            text = text.replace(".", "?").replace(",", ".")  # "?" makes the next check reject a point
         if text.encode().translate(None, b"0123456789.-\n") or _PADDED.search("\n" + text):
             return None
         numbers: list[Value | Odd]
@@ -253,14 +254,14 @@ class Column(dict[str, Value | Odd]):
             numbers = [float(cell) if "." in cell else int(cell) for cell in text.split("\n")]
         except ValueError:
             return None
-        return numbers if len(numbers) == len(cells) and max(map(len, cells)) < 19 else None
+        return numbers if len(numbers) == len(cells) and max(map(len, cells)) <= _SAFE_DIGITS else None
 
     def __missing__(self, cell: str) -> Value | Odd:
         value = self._value(cell)
         if isinstance(value, Odd):
             (self.gaps if value is EMPTY else self.odd).add(cell)
         if len(cell) <= KNOWN_LENGTH or isinstance(value, Odd):
-            self._held += len(cell)
+            self._cached_characters += len(cell)
             self[cell] = value
         return value
 
@@ -288,7 +289,7 @@ def number_of(text: str, decimal: str) -> Value | Odd:
     """Parse a cell of a numeric column with the given decimal mark. If it is invalid, return the reason as an `Odd`."""
     plain = text
     if decimal != "." or not text.isascii() or "," in text or "'" in text:
-        plain = _typed(text)
+        plain = _to_ascii(text)
         grouped = _GROUPED.fullmatch(plain)
         if grouped is not None and grouped["mark"] not in decimal:
             plain = plain.replace(grouped["mark"], "")
@@ -307,7 +308,7 @@ def number_of(text: str, decimal: str) -> Value | Odd:
             if _is_in_range(number, plain):
                 return number
             return Odd(text, "is beyond the range of numbers, and is published as text", text)
-        if negative := _NEGATIVE.fullmatch(_typed(text)):
+        if negative := _NEGATIVE.fullmatch(_to_ascii(text)):
             amount = number_of((negative[1] or negative[2]).strip(), decimal)
             if isinstance(amount, int | float):  # reported, because parentheses can also mark a doubtful value
                 return Odd(text, "is read as a negative number", -amount)

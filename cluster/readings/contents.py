@@ -59,8 +59,8 @@ class Contents:
         self.path = Path(path)
         self.name = "stdin" if str(path) == STDIN else self.path.name
         self.pipe = str(path) == STDIN or _is_pipe(self.path)
-        self._rest: IO[bytes] | None = None
-        self._first = b""
+        self._rest: IO[bytes] | None = None  # a pipe's stream, until `blocks` takes it
+        self._first = b""  # the sample that was already read from a pipe
         self._size = 1
         if self.pipe:
             self._open_pipe()
@@ -152,6 +152,7 @@ class Blocks:
         line = 1  # number of the current line
         for chunk in self._chunks():
             text = self._decoder.decode(chunk, not chunk)
+            # Find the end of the last complete line. A final CR may be half of a CRLF. An empty chunk ends the file.
             end = text.rfind("\n") + 1 or text.rfind("\r", 0, max(0, len(text) - 1)) + 1 if chunk else len(text)
             if chunk and not end:
                 length += len(text)
@@ -221,9 +222,9 @@ def encoding_of(first: bytes) -> str:
         text = first.decode("cp1252")
     except UnicodeDecodeError:
         return "utf-8"
-    beyond = len(re.findall(r"[^\0-\x7f]", text))
+    non_ascii = len(re.findall(r"[^\0-\x7f]", text))
     western = sum(len(re.findall(r"[^\0-\x7f]", match[0])) for match in _WESTERN.finditer(text))
-    return "cp1252" if western == beyond and "\xff" not in text else "utf-8"
+    return "cp1252" if western == non_ascii and "\xff" not in text else "utf-8"
 
 
 def blocks_of(text: str) -> Iterator[str]:

@@ -77,7 +77,7 @@ def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[
         if len(rows) >= DEVICES_MAX:
             raise ReadingsError(f"{path}: more than {DEVICES_MAX:,} devices")
         rows[identifier] = _checked(row, f"{path}: {key} {identifier!r}", string_bytes)
-    doubts = [note for kind, note in table.report.notes.items() if kind == "joined"]
+    doubts = [note for kind, note in table.report.notes.items() if kind == "joined"]  # possibly stray quotes
     for problem in (*table.report.troubles, *doubts):
         raise ReadingsError(str(problem))
     if not rows:

@@ -1,5 +1,4 @@
-"""Generates plausible air-quality readings for a fictional city, so that demos, tests and benchmarks need no data
-files.
+"""Generates plausible air-quality readings for a fictional city, so that demos and tests need no data files.
 
 The harbour city of Laro has 24 stations, which report hourly. Publications have the same attributes as Madrid's
 (`madrid.py`), plus `temperature` (°C) and `humidity` (%). Pollutants are in µg/m³, and CO in mg/m³.
@@ -23,7 +22,7 @@ START = 1_735_689_600
 
 _TRAFFIC, _BACKGROUND, _SUBURB = "UT", "UF", "S"  # Madrid's station type codes, so the same filters work on both
 
-_STATIONS = (
+_STATIONS = (  # (name, type, degrees north of the centre, degrees east of it, altitude in metres)
     ("Plaza del Faro", _TRAFFIC, 0.002, -0.004, 6),
     ("Plaza Mayor", _TRAFFIC, 0.011, 0.003, 21),
     ("Plaza de los Aljibes", _BACKGROUND, 0.019, -0.012, 34),
@@ -66,9 +65,9 @@ _MEMORY = 0.85  # autocorrelation of the noise from one hour to the next
 class _Series:
     """The time series of one quantity at one station, with the previous hour's noise."""
 
-    shared: Publication
+    shared: Publication  # the attributes that all its readings have
     quantity: str
-    emission: float
+    emission: float  # the station's exposure to traffic, about 1 at a busy road
     altitude: int
     noise: float
 
@@ -164,7 +163,7 @@ class _Cycle:
     traffic: float
     sun: float
     temperature: float
-    dilution: float
+    dilution: float  # a factor on concentrations, which is highest in calm winter weather
 
 
 def _cycle(time: int, weather: _Weather) -> _Cycle:

@@ -22,9 +22,7 @@ Timed = tuple[float, int, Publication]
 
 
 def by_time(
-    publications: Iterable[Publication],
-    at: Callable[[Publication], float | None],
-    chunk_readings: int = CHUNK_READINGS,
+    publications: Iterable[Publication], at: Callable[[Publication], float | None], chunk_readings: int = CHUNK_READINGS
 ) -> Iterator[Publication]:
     """Yield the readings sorted by time, oldest first.
 

@@ -23,7 +23,7 @@ _OPEN: Final = "a quote is opened and not closed"
 _ENDLESS: Final = f"a field is longer than {csv.field_size_limit()} characters, or its quote is not closed"
 _STRAY: Final = f"{_OPEN} on this line"
 _NUMBER = re.compile(r"\s*[+-]?\d[\d.,]*\s*")
-_SENTINEL: Final = "\x1fend\x1f"
+_SENTINEL: Final = "\x1fend\x1f"  # an extra last line, which an unclosed quote swallows
 
 
 class RowBatch(NamedTuple):
@@ -58,24 +58,24 @@ def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[
         held = ""
         while lines and not held:
             rows, trouble = _parse(lines, separator, quoted)
-            if not trouble and len(rows) == len(lines):
+            if not trouble and len(rows) == len(lines):  # the usual case: one row per line
                 yield RowBatch(rows, range(line + 1, line + len(lines) + 1))
                 line += len(lines)
                 break
-            numbers = _line_numbers(rows, line)
-            lines = lines[numbers[-1] - line :] if rows else lines
-            line = numbers[-1] if rows else line
+            end_lines = _line_numbers(rows, line)
+            lines = lines[end_lines[-1] - line :] if rows else lines  # keep the lines that are not parsed yet
+            line = end_lines[-1] if rows else line
             if trouble == _OPEN and not ended and sum(map(len, lines)) <= LINE_BYTES_MAX:
-                held, trouble = "".join(lines), ""
+                held, trouble = "".join(lines), ""  # the next block may close the quote
             elif trouble == _OPEN:
-                yield RowBatch(rows, numbers, trouble, line + 1)
+                yield RowBatch(rows, end_lines, trouble, line + 1)
                 yield from _rows_after_open_quote(lines[1:], separator, line + 1)
                 line += len(lines)
                 break
             elif trouble:
-                line, lines = line + 1, lines[1:]
+                line, lines = line + 1, lines[1:]  # skip the faulty line
             if rows or trouble:
-                yield RowBatch(rows, numbers, trouble, line)
+                yield RowBatch(rows, end_lines, trouble, line)
     if damage:
         yield RowBatch([], (), f"damaged, what follows line {line} is lost: {damage}", line, damaged=True)
 

@@ -142,15 +142,15 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
         head = [
             one for batch in sorted_rows if not batch.is_summary for one in zip(batch.lines, batch.rows, strict=True)
         ]
-    place, data = _names(head, options, source)
-    names_line, names = head[place]
-    columns = _columns(names, head[data:], options, source)
-    form = TableForm(encoding, separator, names_line, head[data - 1][0], [], keep_totals=options.keep_totals)
-    left_out = [line for line, _ in head[place + 1 : data]]
+    header_at, data_at = _names(head, options, source)
+    names_line, names = head[header_at]
+    columns = _columns(names, head[data_at:], options, source)
+    form = TableForm(encoding, separator, names_line, head[data_at - 1][0], [], keep_totals=options.keep_totals)
+    left_out = [line for line, _ in head[header_at + 1 : data_at]]
     if left_out:
         many = len(left_out) > 1
         form.notes.append(f"lines {left_out[0]} to {left_out[-1]} left out" if many else f"line {left_out[0]} left out")
-    if columns and columns[0] is None and not names[0].strip() and any(row[0].strip() for _, row in head[data:]):
+    if columns and columns[0] is None and not names[0].strip() and any(row[0].strip() for _, row in head[data_at:]):
         form.notes.append("column 1, which has no name, left out")
     evidence = _gather(text, form, skipped, columns)
     _decide(form, columns, evidence, _quoted_codes(text, separator, len(columns), evidence), options, source)
@@ -176,10 +176,10 @@ def _separator(text: str, options: TableOptions) -> tuple[str, str, int]:
         if width > 1:
             first = next(row for row in rows if len(row) == width)
             fits[separator] = (count / len(rows), width, first)
-    spaced = fits.pop(" ", None)
+    spaced_share, spaced_width, _ = fits.pop(" ", (0.0, 0, []))
     if not fits:
         # Prose contains spaces too, so accept space as the separator only if it yields a numeric column.
-        if spaced is not None and spaced[0] > 0.9 and spaced[1] > 2:
+        if spaced_share > 0.9 and spaced_width > 2:
             rows = [row for _, row in _rows(text, " ", HEAD_ROWS)][1:]
             if rows and any(all(shape_of(cell) in NUMBERS for cell in cells) for cells in zip(*rows, strict=False)):
                 return text, " ", 0
@@ -220,7 +220,7 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
             if line == options.names_in_line:
                 return place, place + 1 + _units(head, place)
         raise ReadingsError(f"{source}: no names in line {options.names_in_line}, which is empty or is not there")
-    before_data = _LOGGERS.get(head[0][1][0].strip(), 0)
+    before_data = _LOGGERS.get(head[0][1][0].strip(), 0)  # by the file's first cell
     if len(head) >= before_data > 0:
         return 1, before_data
     widths = Counter(_width(row) for _, row in head if _width(row))
@@ -230,17 +230,17 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
     usual = max(widths, key=lambda width: (widths[width], width))
     full = [place for place, (_, row) in enumerate(head) if _width(row) >= usual or len(row) == usual]
     numeric, digits = _numeric(head, full), _numeric(head, full, r".*\d.*")
-    first = next((place for place in full if _is_data(head[place][1], numeric, digits)), len(head))
-    above = [place for place in full if place < first]
-    if not above and first < len(head):
-        place = _without_names(head, first, source)
+    first_data = next((place for place in full if _is_data(head[place][1], numeric, digits)), len(head))
+    above = [place for place in full if place < first_data]
+    if not above and first_data < len(head):
+        place = _without_names(head, first_data, source)
         return place, place + 1
     # Several full rows may precede the data. The first that names every column is preferred, and a row that starts with
     # `#` is taken only if no other row looks like a header.
-    wordy = [place for place in above if _is_names(head[place][1], usual)]
-    unmarked = [place for place in above if not head[place][1][0].startswith("#")]
-    nearly = [place for place in unmarked if _is_names(head[place][1], usual - 1)]  # one column may be unnamed
-    place = ([place for place in unmarked if place in wordy] or nearly or wordy or above or [0])[0]
+    fully_named = [place for place in above if _is_names(head[place][1], usual)]
+    uncommented = [place for place in above if not head[place][1][0].startswith("#")]
+    almost_named = [place for place in uncommented if _is_names(head[place][1], usual - 1)]  # one column may be unnamed
+    place = ([place for place in uncommented if place in fully_named] or almost_named or fully_named or above or [0])[0]
     return place, place + 1 + _units(head, place)
 
 
@@ -300,8 +300,8 @@ def _without_names(head: list[Row], first: int, source: str) -> int:
             f"or say that these are names: --names-in-line {line}"
         )
     above, names = head[first - 1]
-    counted = [row[0].strip() for _, row in head[first:] if row[0].strip()]
-    if len(names) == len(row) - 1 and counted == [str(number) for number in range(1, len(counted) + 1)]:
+    first_cells = [row[0].strip() for _, row in head[first:] if row[0].strip()]
+    if len(names) == len(row) - 1 and first_cells == [str(number) for number in range(1, len(first_cells) + 1)]:
         head[first - 1] = (above, ["", *names])  # R writes row numbers in a column without a header
         return first - 1
     raise ReadingsError(
@@ -336,7 +336,7 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
     """Validate and return the column names, with None for an unnamed column that is empty or a row index."""
     if len(names) > COLUMNS_MAX:
         raise ReadingsError(f"{source}: {len(names)} columns, the limit is {COLUMNS_MAX}")
-    found: list[str | None] = []
+    columns: list[str | None] = []
     places: dict[str, int] = {}
     for index, raw in enumerate(names):
         # A spreadsheet's header cell can have several lines.
@@ -346,11 +346,11 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
             name = name.lstrip("# ") or name
         if not name:
             cells = [row[index].strip() for _, row in data if index < len(row)]
-            counted = not index and cells and all(cell.isdecimal() for cell in cells)  # a data frame's index column
+            is_index = not index and cells and all(cell.isdecimal() for cell in cells)  # a data frame's index column
             # An unnamed column is dropped only if that loses no data, as after a trailing separator.
-            if (any(cells) and not counted) or (not data and index < _width(names)):
+            if (any(cells) and not is_index) or (not data and index < _width(names)):
                 raise ReadingsError(f"{source}: column {index + 1} has no name in the first row")
-            found.append(None)
+            columns.append(None)
             continue
         if name in places:
             raise ReadingsError(
@@ -359,11 +359,11 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
         if not is_unicode(name):
             raise ReadingsError(f"{source}: the first row is not UTF-8")
         places[name] = index
-        found.append(name)
+        columns.append(name)
     for name in options.text:
-        if name not in found:
-            raise ReadingsError(f"{source}: no column is called {name!r}; there are {', '.join(filter(None, found))}")
-    return found
+        if name not in columns:
+            raise ReadingsError(f"{source}: no column is called {name!r}; there are {', '.join(filter(None, columns))}")
+    return columns
 
 
 def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None]) -> list[Evidence]:
@@ -423,21 +423,25 @@ def _decide(
     source: str,
 ) -> None:
     """Choose each column's type and decimal mark, and add it to `form`. The columns in `codes` are read as text."""
-    signs = ["".join(sign for sign, shapes in ((".", POINT), (",", COMMA)) if one.any(*shapes)) for one in evidence]
-    kinds = [
-        ColumnKind.TEXT if name in options.text or place in codes else kind_of(one)
-        for place, (name, one) in enumerate(zip(names, evidence, strict=True))
+    marks = [
+        "".join(mark for mark, shapes in ((".", POINT), (",", COMMA)) if column.any(*shapes)) for column in evidence
     ]
-    everywhere = {sign for kind, one in zip(kinds, signs, strict=True) if kind is ColumnKind.NUMBER for sign in one}
+    kinds = [
+        ColumnKind.TEXT if name in options.text or place in codes else kind_of(column)
+        for place, (name, column) in enumerate(zip(names, evidence, strict=True))
+    ]
+    everywhere = {
+        mark for kind, column in zip(kinds, marks, strict=True) if kind is ColumnKind.NUMBER for mark in column
+    }
     as_text = []
-    for name, one, own, kind in zip(names, evidence, signs, kinds, strict=True):
+    for name, column, own_marks, kind in zip(names, evidence, marks, kinds, strict=True):
         if name is None:
             form.columns.append(None)
             continue
         decimal = "."
         if kind is ColumnKind.NUMBER:
-            decimal = _decimal(name, one, own, everywhere, form.separator == ";", options, source)
-        elif name not in options.text and one.any(*NUMBERS, "measured"):
+            decimal = _decimal(name, column, own_marks, everywhere, form.separator == ";", options, source)
+        elif name not in options.text and column.any(*NUMBERS, "measured"):
             as_text.append(name)
         form.columns.append(Column(name, kind, decimal, len(names)))
     if as_text:
@@ -446,13 +450,7 @@ def _decide(
 
 
 def _decimal(
-    name: str,
-    evidence: Evidence,
-    own: str,
-    everywhere: set[str],
-    semicolons: bool,
-    options: TableOptions,
-    source: str,
+    name: str, evidence: Evidence, own: str, everywhere: set[str], semicolons: bool, options: TableOptions, source: str
 ) -> str:
     """Determine a numeric column's decimal mark.
 
@@ -484,9 +482,9 @@ def _decimal(
             return everywhere.copy().pop()
     line, cell = evidence.first[doubts[0]]
     mark = "," if "," in cell else "."
-    below, above = cell.replace(mark, "."), cell.replace(mark, "")
+    small, large = cell.replace(mark, "."), cell.replace(mark, "")
     raise ReadingsError(
-        f"{source}:{line}: {name} is {cell!r}, which may be {below} or {above}, and nothing else in the file decides. "
-        f"Specify the decimal mark: --decimal {mark} for {below}, --decimal {'.' if mark == ',' else ','} "
-        f"for {above}"
+        f"{source}:{line}: {name} is {cell!r}, which may be {small} or {large}, and nothing else in the file decides. "
+        f"Specify the decimal mark: --decimal {mark} for {small}, --decimal {'.' if mark == ',' else ','} "
+        f"for {large}"
     )

@@ -68,6 +68,8 @@ class CsvFile:
 
 
 class _Pass:
+    """Reads a CSV file once, and updates the report and `progress.fraction`."""
+
     def __init__(self, file: str, form: TableForm, blocks: Blocks, report: ReadingsReport, progress: CsvFile) -> None:
         self._file = file
         self._form = form
@@ -89,7 +91,7 @@ class _Pass:
                 text = f"the row {label_of(rows[0])[:40]!r} is a summary and is left out; --keep-totals publishes it"
                 report.note("summary", self._file, lines[0], text)
                 continue
-            if not isinstance(lines, range):
+            if not isinstance(lines, range):  # a range means that every row has one line
                 self._note_joined_lines(rows, lines)
             for column in self._columns:
                 if column is not None:
@@ -133,7 +135,7 @@ class _Pass:
         if not rows or lines[0] <= self._form.data_line:
             return None
         widths = set(map(len, rows))
-        if 0 in widths and not self._blocks.too_long:
+        if 0 in widths and not self._blocks.too_long:  # an overlong line looks blank, and must be reported
             widths.discard(0)
             rows = list(filter(None, rows))
         if widths != {self._width}:

@@ -53,7 +53,7 @@ class Times:
     """The number of readings whose timestamp cannot be parsed."""
     example: Value = None
     """The first timestamp that could not be parsed."""
-    _before: float = -math.inf
+    _before: float = -math.inf  # the previous valid timestamp
 
     def at(self, publication: Publication) -> float | None:
         """Return a reading's Unix time, or None if it is missing, invalid, or from a clock that was never set."""
@@ -84,41 +84,40 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
     publications = iter(publications)
     if (first := next(publications, None)) is not None:
         attribute, publications = spelled_as_in(first, attribute), chain([first], publications)
-    found = [Times(attribute, order)]
+    candidates = [Times(attribute, order)]
     day_first = month_first = False
     others: dict[str, Value] = {}
-    doubt: Value = None
+    doubtful: Value = None
     readings = 0
     for publication in publications:
         readings += 1
         value = publication.get(attribute)
         if value is None:
             # These are kept for the error message, which suggests another attribute if this one never has a time.
-            if doubt is None and len(others) < 64:
+            if doubtful is None and len(others) < 64:
                 others.update(publication)
             continue
         if isinstance(value, str) and order is None:
             match = DATE.fullmatch(value.strip())
-            if match is not None and len(match[1]) < 4:
-                # A number above 12 cannot be the month. Dots imply that the day is first, and am or pm that the month
-                # is.
+            if match is not None and len(match[1]) < 4:  # the date does not start with the year
+                # A number above 12 is no month. Dots (group 2) imply day first, and am or pm (group 8) month first.
                 day_first = day_first or int(match[1]) > 12 or match[2] == "."
                 month_first = month_first or int(match[3]) > 12 or bool(match[8])
-                if doubt is None:
+                if doubtful is None:
                     # A later date may settle the order, and the readings are scanned only once. So both orders are
                     # followed from here on.
-                    doubt = value
-                    found = [replace(found[0], order=each) for each in ORDERS]
-        for one in found:
+                    doubtful = value
+                    candidates = [replace(candidates[0], order=each) for each in ORDERS]
+        for one in candidates:
             one.add(value)
-    if doubt is not None and day_first == month_first:
+    if doubtful is not None and day_first == month_first:
         why = "nothing else in the file distinguishes the day from the month"
         if day_first:
             why = "the file has dates with the day first and dates with the month first"
         raise ReadingsError(
-            f"{attribute} is {doubt!r}, and {why}. Specify which comes first: --dates day-first, --dates month-first"
+            f"{attribute} is {doubtful!r}, and {why}. Specify which comes first: --dates day-first, --dates month-first"
         )
-    times = found[-1] if month_first else found[0]
+    times = candidates[-1] if month_first else candidates[0]
     times.readings = readings
     if readings and not times.count:
         raise ReadingsError(_no_times(times, others))

@@ -35,7 +35,8 @@ _LABEL = re.compile(
 )
 """Matches the label of a summary row, such as `Total`.
 
-The group `name` matches labels that are also common names, such as `Max`. `phrase` matches longer labels.
+The group `name` matches labels that are also common names, such as `Max`. `phrase` matches longer labels, and `part`
+subtotals.
 """
 _DATE = re.compile(
     r"\d{4}-\d\d-\d\d|\d\d?/\d\d?/\d\d|\d\d?\.\d\d?\.\d{4}|\d\d?[ -][A-Za-z]{3}[ -]\d{4}|^1\d{9}(?:\d{3})?$"
@@ -66,7 +67,7 @@ class _Sorter:
         self._after_line = after_line
         self._previous: list[str] = []
         """The most recent data row."""
-        self._held: list[tuple[int, list[str]]] = []
+        self._held: list[tuple[int, list[str]]] = []  # (line number, row) of the undecided candidates and footnotes
         self._names: set[str] = set()
         """The labels that look like a summary's, such as `Max`, but were found on data rows."""
 
@@ -106,11 +107,12 @@ class _Sorter:
     def _release(self, *, is_end: bool) -> Iterator[RowBatch]:
         held, self._held = self._held, []
         labels = [_LABEL.fullmatch(label_of(row)) for _, row in held]
-        is_footer = is_end and (len(held) > 1 or any(found and not found["name"] for found in labels))
-        for (line, row), found in zip(held, labels, strict=True):
-            is_summary = is_footer or (found is not None and bool(found["part"] or self._is_out_of_place(row)))
-            if found is not None and not is_summary:
-                self._names.add(found[0].lower())
+        # A single last row with a label such as `Max` may be a reading, so its position alone does not decide.
+        is_footer = is_end and (len(held) > 1 or any(label and not label["name"] for label in labels))
+        for (line, row), label in zip(held, labels, strict=True):
+            is_summary = is_footer or (label is not None and bool(label["part"] or self._is_out_of_place(row)))
+            if label is not None and not is_summary:
+                self._names.add(label[0].lower())
             yield RowBatch([row], [line], is_summary=is_summary)
 
     def _is_out_of_place(self, row: list[str]) -> bool:

@@ -64,9 +64,9 @@ class CarriedState:
             # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
             if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
                 state.rows[key] = carried
-        retired = set(former.parsed.expected_keys()) - former.rows.keys()
+        retired = set(former.parsed.expected_keys()) - former.rows.keys()  # expected keys whose rows were removed
         for key, row in fresh.rows.items():
-            is_own = former.buckets is None or former.buckets & bucket_bit(key)
+            is_own = former.buckets is None or former.buckets & bucket_bit(key)  # a divided rule has only some keys
             if is_own and key not in state.rows and key not in retired:
                 state.rows[key] = row
                 state.timelines.pop(key, None)
@@ -91,9 +91,9 @@ class CarriedState:
         # A silence ends with "retired", because "back" would claim that the device has reported.
         what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
         added[NOTE_ATTRIBUTE] = note
-        own = {} if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
+        attributes = {} if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
         # The added attributes come first, because the limit of a publication cuts off the last ones.
-        return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | own | added)
+        return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | attributes | added)
 
     def _is_admitted(self, arrival: RuleInput) -> bool:
         return self._admits is None or bool(self._admits(decode_attributes(arrival.payload)))
@@ -108,6 +108,7 @@ class CarriedState:
             assert isinstance(row, ConditionRow), "only alarms are carried"
             condition, silence = row, SilenceRow(row.time_us, row.time_us, heard_us=row.time_us, newest=row.newest)
         readings = {one for one in (condition.newest, silence.newest) if one is not None}
+        # A key without any reading stays only if the new rule lists it in `expect`.
         if not (all(map(self._is_admitted, readings)) if readings else is_expected):
             return None
         condition.time_us = silence.time_us = row.time_us
@@ -120,7 +121,8 @@ class CarriedState:
         if silence.due_us != NEVER:
             silence.due_us += longer_us  # a shift keeps the allowance for outages
         elif silence.is_silent and longer_us > 0 and silence.heard_us + self._new.silent > now_us:
-            silence.is_silent, silence.due_us = False, silence.heard_us + self._new.silent
+            silence.is_silent = False  # the silence is too short for the new limit
+            silence.due_us = silence.heard_us + self._new.silent
         if self._rule is None:
             return silence
         return WatchedRow(row.time_us, min(condition.due_us, silence.due_us), condition=condition, silence=silence)

@@ -2,6 +2,8 @@
 
 A key's clock relates two timelines: the timestamps of the key's readings, and the *rule time*, which is the broker's
 time without clock steps and outages. Between readings, the key's time advances at the pace of the rule time.
+
+`own_us` is a reading's timestamp, `now_us` the rule time, and `wall_us` the time on the broker's wall clock.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from cluster.helpers.timestamps import EARLIEST
 from cluster.rules.lexer import SECOND
 
 EARLIEST_US = round(EARLIEST) * SECOND
+_LONG_AGO_US = -(1 << 62)  # earlier than every timestamp
 JITTER_US = 5 * SECOND
 """The tolerated jitter in a device's latency. A larger variation counts as a change of the device's clock."""
 CONFIRMED_US = 30 * SECOND
@@ -41,14 +44,14 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
     newest_us: int
     """The latest timestamp of the key's readings."""
     arrived_us: int
-    """When the newest timestamp first arrived, by the rule's clock."""
+    """When the newest timestamp first arrived, in rule time."""
     origin: int = OWN
-    done_us: int = -(1 << 62)
+    done_us: int = _LONG_AGO_US
     """The cutoff for late readings: an older reading can no longer be put in order.
 
     For periodic reports, the periods up to this time are closed.
     """
-    time_us: int = -(1 << 62)
+    time_us: int = _LONG_AGO_US
     """The time of the key's latest processed reading or timer."""
     is_live: bool = False
     """Whether the key's readings arrive in real time, rather than as a replay or backfill.
@@ -67,7 +70,7 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
     interval_us: int = 0
     intervals: int = 0
     """How many of the latest readings in a row were about `interval_us` apart."""
-    uneven_us: int = -(1 << 62)
+    uneven_us: int = _LONG_AGO_US
     """The timestamp at which the spacing of the readings last changed.
 
     A reading may be missing before it.
@@ -91,9 +94,9 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         The timestamp is returned unchanged if the device's or the broker's clock is right again.
         """
         shifted_us = own_us + self.shift_us
-        if self.is_live and own_us > shifted_us and abs(own_us - wall_us) <= JITTER_US:
+        if self.is_live and own_us > shifted_us and abs(own_us - wall_us) <= JITTER_US:  # right again
             return own_us
-        if abs(shifted_us - expected_us) < abs(own_us - expected_us):
+        if abs(shifted_us - expected_us) < abs(own_us - expected_us):  # the correction still fits better
             return shifted_us
         is_backfill = self.newest_us < shifted_us < expected_us and abs(own_us - expected_us) > JITTER_US
         return shifted_us if is_backfill else own_us
@@ -106,16 +109,14 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         """
         if self.suspect is not None:
             advanced_us, elapsed_us = own_us - self.suspect[0], now_us - self.suspect[1]
+            # A clock that was set runs at the right pace, within 10 % or the jitter. Corrupt timestamps do not.
             if abs(advanced_us - elapsed_us) <= max(JITTER_US, elapsed_us // 10) or (may_stand and not advanced_us):
                 return elapsed_us >= CONFIRMED_US
         self.suspect = own_us, now_us
         return False
 
     def advance(self, own_us: int, now_us: int) -> None:
-        """Advance the key's clock to the timestamp of a new reading.
-
-        `own_us` is the timestamp, and `now_us` is the rule time of its arrival.
-        """
+        """Advance the key's clock to the timestamp of a new reading."""
         elapsed_us = now_us - self.arrived_us
         error_us = abs(own_us - self.newest_us - elapsed_us)
         self.is_live = error_us < JITTER_US and error_us < elapsed_us // 2 and self.origin == OWN
@@ -128,7 +129,7 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         interval_us = own_us - self.newest_us
         if interval_us <= 0:
             self.intervals, self.uneven_us = 0, self.newest_us
-        elif self.intervals and 4 * abs(interval_us - self.interval_us) <= self.interval_us:
+        elif self.intervals and 4 * abs(interval_us - self.interval_us) <= self.interval_us:  # within 25 %
             self.intervals += 1
         else:
             self.uneven_us = own_us if self.intervals else self.uneven_us
@@ -153,7 +154,8 @@ class StepDetector:
     """Compares the broker's wall clock with its monotonic clock, to find out when the wall clock is set."""
 
     def __init__(self) -> None:
-        self._shown_us = self._wall_us = self._monotonic_ms = 0
+        self._shown_us = self._monotonic_ms = 0  # the arguments of the previous call
+        self._wall_us = 0  # the best estimate of the wall clock at that call
 
     def step_us(self, shown_us: int, monotonic_ms: int) -> int:
         """Return by how much the wall clock was set forward (or back, if negative) since the last call, or 0.

@@ -89,8 +89,8 @@ class RowMemory:
     def __init__(self, *nodes: Node | None, limit: int, context: Context) -> None:
         self._context = context
         self._limit = limit
-        self._functions: list[RowFunction] = []
-        self._places: dict[str, int] = {}
+        self._functions: list[RowFunction] = []  # the distinct stateful calls; a key's memory has one item for each
+        self._places: dict[str, int] = {}  # the index in `_functions`, by the call's repr
         for node in expression.walk(*nodes):
             if isinstance(node, RowFunction):
                 # Deduplicate by repr, because the nodes for `x == 1` and `x == true` are equal in Python.
@@ -102,13 +102,13 @@ class RowMemory:
         windowed = [(place, node) for place, node in enumerate(self._functions) if isinstance(node, Aggregate)]
         self._all_windows = [(place, node.function, length_of(node.span)) for place, node in windowed if node.span]
         self._windows = [(place, node.function, node.span) for place, node in windowed if isinstance(node.span, int)]
-        """The time windows: each one's place in a key's memory, its function and its length."""
+        """(place in a key's memory, function, length) of the time windows. `_all_windows` adds those by count."""
         self.longest_us = max((span_us for _, _, span_us in self._windows), default=0)
         self.is_unbounded = len(self._windows) < len(self._functions) or any(
             node.function == "increase" for _, node in windowed
         )
         """Whether a reading can affect results for ever, as with `last(x)`, rather than only during a time window."""
-        self.used = bool(self._functions)
+        self.used = bool(self._functions)  # whether the expressions need any state
         self.told_names = tuple(one.name for one in expression.walk(*nodes) if isinstance(one, LastTold))
 
     def _operand(self, function: RowFunction) -> Evaluator | None:
@@ -380,9 +380,7 @@ def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Ev
 
 
 def _predicate(predicate: Predicate, context: Context) -> Callable[[Attributes], bool | None]:
-    """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or has an invalid
-    value.
-    """
+    """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or invalid."""
     if not names_of(predicate):
         return partial(evaluate, predicate)
 

@@ -46,7 +46,7 @@ class ConditionRow(SavedRow, array_like=True, tag=10):
     """When the pending start or end of the alarm is due to be reported, after `lasting` or `ended_for`."""
     since_us: int = 0
     """When the condition started."""
-    newest: RuleInput | None = None
+    newest: RuleInput | None = None  # the key's latest reading
     memory: list[Accumulator] = msgspec.field(default_factory=list)
     ended_us: int = 0
     """When the condition last ended. Before format 5, `since_us` held this time in the state ENDING."""
@@ -119,7 +119,7 @@ class ConditionRule(ExpressionRule):
             if self._is_over(attributes, row.memory):
                 row.state, row.state_us, row.ended_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
                 results = self._report_if_due(row, at_us)
-        elif self._is_over(attributes, row.memory) is False:
+        elif self._is_over(attributes, row.memory) is False:  # in ENDING; an unknown result changes nothing
             row.state, row.state_us = ON, NEVER
         row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
         return results
@@ -133,7 +133,9 @@ class ConditionRule(ExpressionRule):
         if over is not None:
             return over
         holds = self._when(attributes, memory)
-        return False if holds else True if holds is False and self._until is None else None
+        if holds:
+            return False
+        return True if holds is False and self._until is None else None
 
     def evidence_us(self, row: ConditionRow, time_of: Callable[[RuleInput], int]) -> int:
         return -NEVER if row.state == OFF or row.newest is None else time_of(row.newest)

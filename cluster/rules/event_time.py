@@ -14,6 +14,9 @@ The hard case is a timestamp far from the expected one, which may be a backfill,
 reset clock. Such a reading is skipped if it is too old or in the future. If the following readings agree with it and
 advance in real time, the device's clock has been set, and the key continues with a correction. docs/reference/
 event-time.md defines the behaviour.
+
+`own_us` is a reading's timestamp, and `at_us` is that time after the correction. `now_us` is the *rule time*: the
+broker's wall clock (`wall_us`) without its steps and outages. See `clocks.py`.
 """
 
 from __future__ import annotations
@@ -69,18 +72,19 @@ class EventTime:
         self._table = table
         self._rule = table.rule
         self._late_us = parsed.late or 0
-        self._reach_us = reach_us(parsed)
-        self._is_ordered = parsed.ordered
-        self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock
+        self._reach_us = reach_us(parsed)  # how far out of order a reading may be and still be used
+        self._is_ordered = parsed.ordered  # whether readings must wait for the watermark, even urgent ones
+        self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock  # reports on fixed periods
         self._is_stateless = parsed.rule == "only" and self._reach_us == NEVER
+        # Whether readings wait for the watermark. A periodic report that tolerates disorder keeps its periods open.
         self._buffers = parsed.ordered or (self._late_us > 0 and not (self._is_periodic and self._reach_us))
-        self._watches_gaps = parsed.rule in ("when", "silent")
+        self._watches_gaps = parsed.rule in ("when", "silent")  # whether a gap in the readings can raise an alarm
         is_alarm = self._watches_gaps or parsed.rule == "only"
         self._trusts_spacing = self._buffers and is_alarm and not parsed.ordered and not combines_devices(parsed)
         self._grace_us = 0
         """The time that devices have to reconnect after the latest outage."""
         self.clocks: dict[Key, KeyClock] = {}
-        self._waiting: dict[Key, list[Buffered]] = {}
+        self._waiting: dict[Key, list[Buffered]] = {}  # each key's buffer, as a heap; `[0][0]` is its earliest time
         self._spare: OrderedDict[Key, None] = OrderedDict()
         """The keys with no state except a clock, least recently used first. They are evicted when memory is short."""
         self._inherited: list[tuple[int, Key]] = []
@@ -186,6 +190,7 @@ class EventTime:
             clock.time_us = at_us
         elif self._watches_gaps and clock.origin == OWN and (leap_us := at_us - clock.expected_us(now_us)) > JITTER_US:
             was_set = clock.newest_us < EARLIEST_US <= at_us or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
+            # The device's clock was set forward. The skipped time has not passed, so the timers move with it.
             if leap_us > self._late_us + JITTER_US and was_set:
                 results = self._advance(key, clock, clock.newest_us)
                 clock.gap = clock.newest_us, leap_us
@@ -214,13 +219,14 @@ class EventTime:
         is_newest = at_us == clock.newest_us
         has_stopped = is_newest and now_us - clock.arrived_us > self._late_us + SKEW_US
         if has_stopped and not (self._is_periodic or self._is_stateless):
-            at_us = clock.expected_us(now_us)
+            at_us = clock.expected_us(now_us)  # the device repeats one timestamp, so elapsed time takes over
             watermark_us = at_us - self._late_us
         results: list[RuleResult] = []
         if not self._buffers or at_us < watermark_us:
             results += self._apply(key, clock, at_us, arrival, attributes, at_us < watermark_us, is_usable)
         else:
             self.buffer(key, at_us, arrival, is_usable)
+            # Do not wait for the watermark if order is irrelevant, no reading seems missing, or an alarm changes.
             if not self._is_ordered and (
                 self._is_stateless
                 or (is_newest and (clock.is_complete(watermark_us) or self._is_urgent(key, attributes)))
@@ -245,7 +251,8 @@ class EventTime:
         is_late: bool,
         is_usable: bool,
     ) -> list[RuleResult]:
-        at_us, fire_until_us = own_us, -NEVER
+        """Pass a reading to the rule. If the rule has state and no periods, the key's time never goes back."""
+        at_us, fire_until_us = own_us, -NEVER  # -NEVER fires no timer
         if not self._is_periodic:
             if is_usable and own_us > clock.done_us:
                 clock.done_us = own_us if own_us <= clock.newest_us else max(clock.done_us, clock.newest_us)
@@ -254,7 +261,7 @@ class EventTime:
             fire_until_us = at_us
             if clock.gap is not None:
                 fire_until_us = clock.fire_until_us(at_us)
-                if at_us >= sum(clock.gap):
+                if at_us >= sum(clock.gap):  # the gap's start plus its length
                     clock.gap = None
         is_late = is_late or at_us > own_us
         return self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
@@ -272,7 +279,7 @@ class EventTime:
     # Time ----------------------------------------------------------------------------------------------------------
 
     def due_us(self, key: Key) -> int:
-        """Return when the key's next timer or buffered reading is due by the rule's clock, or NEVER."""
+        """Return when the key's next timer or buffered reading is due in rule time, or NEVER."""
         clock = self.clocks.get(key)
         next_us = NEVER if clock is None else self._next_us(key, clock)
         if clock is None or next_us == NEVER:
@@ -280,10 +287,7 @@ class EventTime:
         return next_us + self._late_us - clock.newest_us + clock.arrived_us
 
     def advance(self, key: Key, now_us: int) -> list[RuleResult]:
-        """Process an idle key's timers and buffered readings that are due at `now_us`.
-
-        `now_us` is in rule time.
-        """
+        """Process an idle key's timers and buffered readings that are due at the rule time `now_us`."""
         return self.flush(key, self.clocks[key].expected_us(now_us) - self._late_us)
 
     def flush(self, key: Key, until_us: int) -> list[RuleResult]:
@@ -372,9 +376,10 @@ class EventTime:
         oldest = heappop(waiting)
         if not waiting:
             del self._waiting[key]
-        self._table.charge(-BUFFERED_SIZE - size_of(oldest[4]))
+        arrival = oldest[4]
+        self._table.charge(-BUFFERED_SIZE - size_of(arrival))
         if self._table.changes is not None:
-            self._table.changes.waiting[oldest[4]] = None
+            self._table.changes.waiting[arrival] = None
         return oldest
 
     def buffered(self, key: Key) -> int:
@@ -402,6 +407,7 @@ class EventTime:
             self._changed(key)
 
     def _settle(self, key: Key) -> None:
+        """Mark the key's clock as changed, and as evictable if the key has no other state."""
         self._changed(key)
         if key not in self._table.rows and key not in self._waiting:
             self._spare[key] = None
@@ -423,10 +429,7 @@ class EventTime:
         heapify(self._inherited)
 
     def inherited_clocks(self, keys: Iterable[Key], watermark_us: int, now_us: int) -> dict[Key, KeyClock]:
-        """Create per-key clocks for state that was stored in the old format 1.
-
-        In that format, all keys shared the watermark `watermark_us`.
-        """
+        """Create per-key clocks for state stored in format 1, in which all keys shared `watermark_us`."""
         clocks = {}
         for key in keys:
             row = self._table.rows.get(key)

@@ -37,7 +37,7 @@ class Constant(msgspec.Struct, frozen=True):
 
 
 class PresentValue(msgspec.Struct, frozen=True):
-    name: str
+    name: str  # an attribute of the current reading
 
 
 class Arithmetic(msgspec.Struct, frozen=True):
@@ -87,7 +87,7 @@ class Aggregate(msgspec.Struct, frozen=True):
     operand: ValueNode | None
     """None for `count()`, which counts readings."""
     span: int | ReadingCount | None
-    """The window length, or None to aggregate all of the key's readings."""
+    """The window length in microseconds or readings, or None to aggregate all of the key's readings."""
 
 
 class HowMany(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@
     factor    = "-" factor | literal | name | function | group
 
 `$name` can replace any literal. An expression ends at the first token that cannot continue it, so the option names
-that follow it need not be reserved words.
+that follow it need not be reserved words. A token is (kind, value, position), and `at` is the next token's index.
 """
 
 from __future__ import annotations
