@@ -20,8 +20,8 @@ class AttributeQueries:
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
-        self._waiting: dict[Peer, None] = {}
-        self._asked: list[Peer] = []
+        self._waiting: dict[Peer, None] = {}  # the connection points that await the result
+        self._asked: list[Peer] = []  # the matchers that were queried
         self._answers: dict[Peer, SeenLately] = {}
 
     def handle(self, peer: Peer, message: AskSeen | SeenLately) -> None:

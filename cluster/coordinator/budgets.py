@@ -25,9 +25,9 @@ QUEUES, RULES, RETAINED, CLIENTS, QUOTAS = "queues", "rules", "retained", "clien
 
 
 class _Budget(NamedTuple):
-    kind: str
-    gauge: str
-    what: str
+    kind: str  # one of the five constants above
+    gauge: str  # the heartbeat gauge that reports the use
+    what: str  # the unit, as worded in a refusal
     setting: str
     limit: int
     limit_gauge: str = ""
@@ -38,7 +38,7 @@ class Budgets:
     def __init__(self, shared: SharedState, config: Config) -> None:
         self._shared = shared
         self._started = self._config = config
-        self._changes = b""
+        self._changes = b""  # the reloaded settings that `_config` includes
 
     def refusal(
         self,
@@ -73,9 +73,9 @@ class Budgets:
             else:
                 arriving = ceil(sum(held[slot] * share for slot, share in donors.items()) / len(takers))
             # A connection point that is over a limit can still be replaced or relieved, because that is no worse.
-            allowed = max([1, *(held[slot] / limits[slot] for slot in donors)])
+            allowed_fill = max([1, *(held[slot] / limits[slot] for slot in donors)])
             for slot in receivers if arriving and kind not in skip else ():
-                if (needed := held[slot] + arriving) / limits[slot] > allowed:
+                if (needed := held[slot] + arriving) / limits[slot] > allowed_fill:
                     space = f"{limits[slot]:,}" + (f" at {fill:.0%} of its limit" if usable < 1 else "")
                     problem = f"connection_point {slot} would hold about {needed:,} {what}"
                     return f"{problem}, but has space for {space}; raise {setting}"

@@ -77,9 +77,9 @@ class AwaitedChange(NamedTuple):
     peer: Peer
     incarnation: int
     request: ConditionRequest
-    version: int
+    version: int  # the version of the list that contains the change
     removed: list[Definition]
-    former_generation: int | None
+    former_generation: int | None  # None if the condition is new
 
 
 class ConditionKeeper:
@@ -105,7 +105,7 @@ class ConditionKeeper:
         self._awaited: list[AwaitedChange] = []
         self._started_ms: dict[int, int] = {}
         """The time of the last request to start each condition, keyed by `Definition.generation`."""
-        self._renewed_ms: dict[str, int] = {}
+        self._renewed_ms: dict[str, int] = {}  # when each shared rule's lease was last renewed
         self._retirements = Retirements()
 
     def use(self, config: Config) -> None:
@@ -150,7 +150,7 @@ class ConditionKeeper:
                     self._send(peer, ConditionAnswer(message.number, [], error.code, error.reason, error.limit))
             case ConditionReport():
                 self._list.reported(message)
-            case PartReport(event="held"):
+            case PartReport(event="held"):  # a division waits for a view change as its barrier
                 if self._operations.is_idle:
                     self._flush()
             case PartReport():
@@ -175,7 +175,7 @@ class ConditionKeeper:
             return
         former = self._generation_of(request.definition.name)
         removed = self._change(request, request.definition)
-        if request.number:
+        if request.number:  # a lease renewal has the number 0, and gets no reply
             incarnation, version = self._shared.records[peer].incarnation, self._shared.stored.conditions_version
             self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed, former))
 
@@ -336,9 +336,8 @@ class ConditionKeeper:
         load: dict[Peer, int] = {}
         serving = [peer for peer in self._connection_points() if shared.records[peer].accepts_clients]
         for condition in list(self._list.by_name.values()):
-            if (condition.is_stopped and not condition.has_state) or all(
-                map(shared.sessions.stored_at, part_ids(condition))
-            ):
+            has_sessions = all(map(shared.sessions.stored_at, part_ids(condition)))
+            if has_sessions or (condition.is_stopped and not condition.has_state):
                 continue
             if condition.has_state or condition.parts:
                 self._list.reported(ConditionReport(condition.name, condition.generation, "lost"))
@@ -350,6 +349,7 @@ class ConditionKeeper:
             elif (
                 condition.generation in started_ms and shared.now_ms - started_ms[condition.generation] < START_AGAIN_MS
             ):
+                # The last StartCondition may still take effect.
                 self._started_ms[condition.generation] = started_ms[condition.generation]
             elif load := load or self._sessions_by_home():
                 peer = min(load, key=load.__getitem__)

@@ -32,7 +32,7 @@ class DefinitionList:
     def __init__(self, stored: StoredState, config: Config) -> None:
         self._stored = stored
         self.config = config
-        self._users = 0, UsersDocument()
+        self._users = 0, UsersDocument()  # a cache: the version and the decoded user list
         self.by_name = stored.conditions
 
     def define(
@@ -49,7 +49,7 @@ class DefinitionList:
         if wanted.kind != "shared":
             permission.check_defines(wanted.name)
             users = self._users_document()
-            is_guest = users is not None and wanted.user not in users.users
+            is_guest = users is not None and wanted.user not in users.users  # logged in by a token or a hook
             wanted = replace(wanted, receives=permission.receives, role=wanted.role if is_guest else "")
         former = self.by_name.get(wanted.name)
         if severity is None:
@@ -164,11 +164,9 @@ class DefinitionList:
         """Edit, pause or remove each condition whose owner's permissions have changed."""
         definers, self._stored.definers = self._stored.definers, {}
         for condition in [each for each in self.by_name.values() if each.user and each.kind == "defined"]:
-            permission, users, identity = (
-                self._permission(condition),
-                self._users_document(),
-                definers.get(condition.user, ""),
-            )
+            permission = self._permission(condition)
+            users = self._users_document()
+            identity = definers.get(condition.user, "")  # tells the definer from a later user with the same name
             is_unknown = permission is None and users is not None and condition.user not in users.users
             if is_unknown or (users is not None and users.has_removed(condition.user, identity)):
                 self.discard(condition.name)
@@ -185,14 +183,8 @@ class DefinitionList:
         reason = f"user {condition.user!r} is disabled, or its role does not allow this"
         rule = parse_rule(condition.rule, WIDEST_LIMITS)
         if condition.has_state and can_carry(rule, rule):
-            self._put(
-                replace(
-                    condition,
-                    state="paused",
-                    reason=reason,
-                    first_receives=condition.first_receives or condition.receives,
-                )
-            )
+            first_receives = condition.first_receives or condition.receives
+            self._put(replace(condition, state="paused", reason=reason, first_receives=first_receives))
         else:
             self._new_generation(condition, "paused", reason)
 

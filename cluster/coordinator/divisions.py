@@ -34,20 +34,20 @@ def next_division(parts: Sequence[Part], homes: Mapping[int, int], slots: Sequen
         return None
     share = BUCKETS // len(slots)
     count = max(1, min(held[donor] - share, share - held[taker]))
-    own = sorted((one for one in parts if homes[one.number] == donor), key=lambda one: one.buckets.bit_count())
+    donor_parts = sorted((one for one in parts if homes[one.number] == donor), key=lambda one: one.buckets.bit_count())
     # Parts are never merged, so prefer one that can move as a whole.
-    part = next((one for one in reversed(own) if one.buckets.bit_count() <= count), own[0])
+    part = next((one for one in reversed(donor_parts) if one.buckets.bit_count() <= count), donor_parts[0])
     return part.number, first_buckets(part.buckets, count), taker
 
 
 def parts_after(parts: tuple[Part, ...], report: PartReport) -> tuple[Part, ...]:
     """Return a condition's parts after a report. A repeated report changes nothing."""
     part = report.part
-    if report.event == "large":
+    if report.event == "large":  # the condition has enough keys to be divided
         return parts or (Part(0, ALL_BUCKETS),)
     if report.event == "given" and any(one.number == part.donor and one.buckets & part.buckets for one in parts):
         return (*(replace(one, buckets=one.buckets & ~part.buckets) for one in parts), part)
-    if report.event == "published":
+    if report.event == "published":  # the new part no longer waits for its donor, which is dropped if it is empty
         parts = tuple(Part(one.number, one.buckets) if one.number == part.number else one for one in parts)
         return tuple(one for one in parts if one.buckets or any(other.donor == one.number for other in parts))
     return parts

@@ -51,7 +51,7 @@ class Drains:
     def answer(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Handle an admin request, and return the progress on each Ray node concerned. See `Admin.drain`."""
         match arguments:
-            case {"action": "start" | "release" as action, "node": str(name)}:
+            case {"action": "start" | "release" as action, "node": str(name)}:  # "release" comes from the autoscaler
                 nodes = self._start(self._named(name), is_release=action == "release")
             case {"action": "undo", "node": str(name)}:
                 nodes = self._undo(name)
@@ -85,7 +85,8 @@ class Drains:
         return nodes
 
     def _check(self, chosen: list[Machine]) -> None:
-        shared, name = self._shared, self.name_of(chosen[0]) if len(chosen) == 1 else chosen[0].address
+        shared = self._shared
+        name = self.name_of(chosen[0]) if len(chosen) == 1 else chosen[0].address
         if shared.state is not State.SERVING:
             raise TargetError(f"no machine can be drained while the cluster is {shared.state.value}; try again later")
         nodes = {machine.id for machine in chosen}
@@ -112,9 +113,8 @@ class Drains:
     def _why_no_capacity(self, peers: list[Peer], others: list[Machine]) -> str:
         """Return why these slices do not fit on the other machines, or an empty string if they do."""
         sizes = self._shared.stored.drain_sizes
-        count = len(peers) - (
-            len(self._target_slices()) - slices_in(sizes) if sizes else 0
-        )  # some are replaced already
+        already_replaced = len(self._target_slices()) - slices_in(sizes) if sizes else 0
+        count = len(peers) - already_replaced
         # The slices of a worker share one process, so they count once.
         count -= sum(len(worker) - 1 for worker in self._shared.kept_workers() if worker[0] in peers)
         free = sum(max(machine.free, 0) for machine in others)

@@ -1,4 +1,7 @@
-"""Handles the messages that connection points send about their clients' sessions."""
+"""Handles the messages that connection points send about their clients' sessions.
+
+A durable session's *home* is the slot of the connection point that stores it (`sessions.py`).
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,9 @@ from cluster.messages import (
     SessionOpened,
     TakeoverBarrier,
 )
+
+UNKNOWN_HOME = -1
+NO_CONNECTION = -1  # in a HomeFound that confirms a migration instead of answering a login
 
 
 class Logins:
@@ -37,7 +43,7 @@ class Logins:
                 self._shared.sessions.update_homes(peer.slot, message)
             case DurableMoved(client_id):
                 self._shared.sessions.update_homes(peer.slot, message)
-                self._shared.out.append(Send(peer, HomeFound(client_id, -1, peer.slot, "")))
+                self._shared.out.append(Send(peer, HomeFound(client_id, NO_CONNECTION, peer.slot, "")))
             case ClientBegan(client_id):
                 for home in self._shared.sessions.stored_at(client_id):
                     self._shared.out.append(Send(Peer(CONNECTION_POINT, home), message))
@@ -50,7 +56,7 @@ class Logins:
         The barrier visits each running connection point that has a session of the client, then returns to its sender.
         """
         shared = self._shared
-        slot = barrier.visited[0]
+        slot = barrier.visited[0]  # the sender, unless a connection point remains to be visited
         for other in sorted(shared.sessions.slots_of(barrier.client_id).difference(barrier.visited)):
             record = shared.records.get(Peer(CONNECTION_POINT, other))
             if record is not None and record.join is not None and not shared.lost(record):
@@ -63,7 +69,8 @@ class Logins:
         home = shared.sessions.find_or_assign_home(slot, request, slots)
         record = shared.records.get(Peer(CONNECTION_POINT, home))
         if record is not None and record.moving and home != slot:
-            home, record = -1, None  # the session is about to migrate
-        away = record is None or record.join is None or shared.lost(record)
-        address = "" if away or record is None or record.join is None else record.join.client_address
+            home, record = UNKNOWN_HOME, None  # the session is about to migrate
+        address = ""  # while the home is unknown or unreachable
+        if record is not None and record.join is not None and not shared.lost(record):
+            address = record.join.client_address
         return HomeFound(request.client_id, request.connection, home, address)

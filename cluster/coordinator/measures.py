@@ -18,7 +18,7 @@ class ClusterMeasures:
     def observed(self) -> Observed:
         """Return a snapshot of the cluster for the autoscaler."""
         shared = self._shared
-        done = next((one for one in reversed(self._operations.history) if one.state == "done"), None)
+        last_done = next((one for one in reversed(self._operations.history) if one.state == "done"), None)
         view = shared.view
         slices = {}
         if view is not None:
@@ -34,7 +34,7 @@ class ClusterMeasures:
             {layer: 0 if view is None else len(view.peers(layer)) for layer in DATA_LAYERS},
             self._operations.changes_slices,
             slices,
-            None if done is None else (done.number, done.duration_ms),
+            None if last_done is None else (last_done.number, last_done.duration_ms),
             () if view is None else view.partitions,
             workers=tuple(shared.workers()),
         )

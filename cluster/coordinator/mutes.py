@@ -1,4 +1,7 @@
-"""Keeps the mutes, and the alarms that sinks hold because of them, in the coordinator's stored state."""
+"""Keeps the mutes, and the alarms that sinks hold because of them, in the coordinator's stored state.
+
+A *mute* suspends the sending of some alarms for a time. Its *scope* identifies what its author may receive.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +23,10 @@ HELD_BYTES = 4 << 20
 
 class MuteRequest(msgspec.Struct):
     add: Mute | None = None
-    remove: str | None = None
+    remove: str | None = None  # the id of a mute
     sink: str = ""
     """A sink's client id. Without `changes`, the reply has the sink's held alarms."""
-    changes: dict[str, HeldAlarm | None] = {}
+    changes: dict[str, HeldAlarm | None] = {}  # the sink's held alarms to store, by name; None deletes one
 
 
 class MuteKeeper:
@@ -72,7 +75,8 @@ class MuteKeeper:
             raise RefusedError(f"a mute must end in the future, and within {DAYS_MAX} days", code="mute")
         if max(len(new.note), len(new.by)) > NOTE_CHARACTERS:
             raise RefusedError(f"a mute's note and author have at most {NOTE_CHARACTERS} characters each", code="mute")
-        mutes = [one for one in stored.mutes if one.until_s > new.from_s]
+        mutes = [one for one in stored.mutes if one.until_s > new.from_s]  # drop those that have ended
+        # The quotas of SCOPE_MUTES_MAX apply only to restricted users, so this is empty for any other.
         scopes = [one.scope for one in mutes if UNRESTRICTED not in (one.scope, new.scope)]
         if max(len(mutes), 2 * len(scopes)) >= MUTES_MAX or scopes.count(new.scope) >= SCOPE_MUTES_MAX:
             raise RefusedError(

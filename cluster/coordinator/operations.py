@@ -25,8 +25,8 @@ class Operations:
     def __init__(self, shared: SharedState, history: Sequence[Operation]) -> None:
         self._shared = shared
         self.history = list(history)[-HISTORY:]
-        self.present: Operation | None = None
-        self._of_step: Operation | None = None
+        self.present: Operation | None = None  # the latest operation, which may have ended
+        self._of_step: Operation | None = None  # the operation to which the current view change belongs
         if shared.view is not None:
             self.present = next((one for one in self.history if one.state == "running"), None)
             if self.present is None:

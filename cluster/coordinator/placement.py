@@ -27,8 +27,8 @@ class Crowding(NamedTuple):
 
     copies: int
     """Matchers that hold another copy of the same partition."""
-    layer: int
-    slices: int
+    layer: int  # slices of the same layer
+    slices: int  # slices of any layer
 
 
 def _in_placing_order(peers: Iterable[Peer]) -> list[Peer]:
@@ -67,12 +67,14 @@ class Placement:
         nodes = {peer: one.node for peer, one in self._shared.records.items() if one.node and peer not in peers}
         for peer in _in_placing_order(peers):
             if neighbours := nodes.keys() & self._shared.in_process_of(peer):
-                nodes[peer] = nodes[min(neighbours)]
+                nodes[peer] = nodes[min(neighbours)]  # it shares a process that is already placed
                 continue
-            home = former.get(peer) if peer.layer == CONNECTION_POINT else None
-            fits = any(one.free > 0 or one.id == home for one in usable)
-            choices = usable if fits else [one for one in drained if one.free > 0] or usable or drained
-            machine = min(choices, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, partitions), home))
+            former_node = former.get(peer) if peer.layer == CONNECTION_POINT else None
+            fits = any(one.free > 0 or one.id == former_node for one in usable)
+            choices = usable if fits else ([one for one in drained if one.free > 0] or usable or drained)
+            machine = min(
+                choices, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, partitions), former_node)
+            )
             nodes[peer] = layout[peer] = machine.id
             machine.spares = max(machine.spares - 1, 0)
             machine.free -= 1
@@ -89,14 +91,14 @@ class Placement:
             return []  # the machines in service have only missed a probe
         return [one for one in machines.workers() if machines.is_draining(one) and not machines.is_down(one.id)]
 
-    def _rank(self, machine: Machine, crowding: Crowding, home: str | None) -> tuple[int, ...]:
+    def _rank(self, machine: Machine, crowding: Crowding, former_node: str | None) -> tuple[int, ...]:
         """Return the sort key by which the best machine for a slice comes first."""
         shared = self._shared
         has_no_spare = machine.spares == 0
         return (
             machine.suspect_until_ms > shared.now_ms,
-            machine.free <= 0 and machine.id != home,  # the dead process has just released its CPUs
-            machine.id != home,
+            machine.free <= 0 and machine.id != former_node,  # the dead process has just released its CPUs
+            machine.id != former_node,
             has_no_spare and shared.recovery is not None,  # clients are waiting, so speed matters more than balance
             *(crowding if self._spreads else (-crowding.slices,)),
             has_no_spare,

@@ -69,15 +69,12 @@ class TraceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class OperatorQuery:
-    """An operator query that is waiting for replies from connection points.
-
-    `waits` holds those connection points, and `join` merges their replies.
-    """
+    """An operator query that is waiting for replies from connection points."""
 
     operator: Peer
-    waits: set[Peer]
+    waits: set[Peer]  # the connection points that have yet to reply
     deadline_ms: int
-    join: Callable[[list[Document]], Mapping[str, object]]
+    join: Callable[[list[Document]], Mapping[str, object]]  # merges their replies
     answers: list[Document] = field(default_factory=list)
 
 
@@ -86,7 +83,7 @@ class Queries:
 
     def __init__(self) -> None:
         self._open: dict[int, OperatorQuery] = {}
-        self._asked = 0
+        self._asked = 0  # the number of the latest query
 
     def ask(
         self,
@@ -119,6 +116,7 @@ class Queries:
                 clients = []
         if not clients:
             return [Send(operator, Answer(b"{}", ""))]
+        # Map each connection point to ask, the publisher's and the subscriber's, to the subscriber's client key.
         holders = {Peer(CONNECTION_POINT, slot_of(one)): clients[0] for one in sessions.find_parts(why.publisher)}
         holders |= {Peer(CONNECTION_POINT, slot_of(one)): one for one in clients}
         for peer in sorted(holders):

@@ -52,7 +52,8 @@ RECONNECT_MS = 8000
 """The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
 ANNOUNCE_MS = 1500
 """The time for a load balancer to notice which machines expect clients (`actors/listener/readiness.py`)."""
-BATCH_MAX = 250
+HOT_SHARE = 0.8  # the fraction of a hot slot's load that cannot be spread
+BATCH_MAX = 250  # the most clients that a donor moves at once
 ROUNDS_MAX = 8
 STUCK_MS = 60_000
 PAUSES_S = (15, 60, 300, 1800, 3600)
@@ -83,7 +84,7 @@ def plan_shares(
         amount = min(loads[donor] - mean, mean - loads[taker])
         if loads[donor] - loads[taker] <= 0.05 * mean:
             return shares
-        client_load_max = 0.6 * (loads[donor] - loads[taker])
+        client_load_max = 0.6 * (loads[donor] - loads[taker])  # a larger client would overshoot
         shares.setdefault(donor, []).append(Share(taker, amount / factors[donor], client_load_max / factors[donor]))
         loads[donor] -= amount
         loads[taker] += amount
@@ -105,7 +106,9 @@ def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
     """Return the slots that one client or the fixed ones overload, and that would gain little from any move."""
     mean = fmean(one.load for one in measured.values())
     return [
-        slot for slot, one in measured.items() if max(one.hottest, 0.9 * one.fixed) > max(EVEN * mean, 0.8 * one.load)
+        slot
+        for slot, one in measured.items()
+        if max(one.hottest, 0.9 * one.fixed) > max(EVEN * mean, HOT_SHARE * one.load)
     ]
 
 
@@ -113,7 +116,7 @@ class RebalanceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An operator's request. Repeating it returns its progress, or starts it again at a new coordinator."""
 
     id: str
-    plan: bool = False
+    plan: bool = False  # only report the moves, without making them
 
 
 class Rebalancing:
@@ -130,21 +133,27 @@ class Rebalancing:
         """The latest requests of operators, each with its result once it has one."""
         self._next_step: Callable[[], None] = self._begin_interval
         """The next step, which runs when `_awaited` is empty and `_due_ms` has come."""
-        self._awaited: set[int] = set()
-        self._number = self._due_ms = self._progress_ms = 0
+        self._awaited: set[int] = set()  # the slots whose reply is outstanding
+        self._number = self._due_ms = 0  # `_number` identifies the current requests
+        self._progress_ms = 0  # when a measurement last began, or a client last moved
 
         self._measured: dict[int, LoadMeasured] = {}
         self._reports: dict[Peer, Report | None] = {}
         """The metric reports at the start of the measured interval."""
-        self._chosen: dict[int, ClientsChosen] = {}
+        self._chosen: dict[int, ClientsChosen] = {}  # each donor's latest reply in this round
         self._expected: dict[tuple[int, ...], tuple[int, int]] = {}
         """The number of sessions before the last round that moved any, and its planned change, by machine or slot."""
-        self._busy_since_ms: dict[int, int] = {}
+        self._busy_since_ms: dict[int, int] = {}  # by slot, since when it has been above BUSY_MIN
         self._replace_ms = self._cross_machines_ms = 0
         """When a connection point may be replaced again, and when clients may change machines again."""
-        self._overloaded: Counter[int] = Counter()
-        self._is_running = self._is_lopsided = self._was_uneven = False
-        self._rounds = self._moved = self._reconnects = self._failures = self._resume_ms = 0
+        self._overloaded: Counter[int] = Counter()  # by slot, its successive overloaded measurements
+        self._is_running = False  # whether a run is in progress
+        self._is_lopsided = False  # whether the imbalance exceeds LOPSIDED, which is assumed after growth
+        self._was_uneven = False  # whether the last run ended with an uneven load
+        self._rounds = self._moved = 0  # the rounds and the moved clients of this run
+        self._reconnects = 0  # the clients of this round that move by reconnecting
+        self._failures = 0  # the recent failures, which index PAUSES_S
+        self._resume_ms = 0  # no run starts automatically before this time
 
     @property
     def is_filling(self) -> bool:
@@ -257,16 +266,14 @@ class Rebalancing:
 
     def _shares(self, busy: Mapping[int, float], tolerance: float, deviations: float = 2) -> dict[int, list[Share]]:
         measured, machines, shares = self._measured, self._machines(), {}
-        if (
-            self._shared.now_ms >= self._cross_machines_ms
-        ):  # these shares come first, because fewer clients can fill them
+        # The shares between machines come first, because fewer clients can fill them.
+        if self._shared.now_ms >= self._cross_machines_ms:
             shares = plan_between(machines, measured, busy, max(tolerance, UNEVEN), deviations)
         if len(machines) > 1 and plan_shares(measured, busy, tolerance, deviations) and tolerance <= UNEVEN:
             tolerance = EVEN  # or the tolerances between and within machines would add up
         for slots in machines:
-            for donor, planned in plan_shares(
-                {one: measured[one] for one in slots}, busy, tolerance, deviations
-            ).items():
+            on_machine = {slot: measured[slot] for slot in slots}
+            for donor, planned in plan_shares(on_machine, busy, tolerance, deviations).items():
                 shares.setdefault(donor, []).extend(planned)
         return shares
 
@@ -292,11 +299,8 @@ class Rebalancing:
         """Return why the load is uneven although no move is planned, or ""."""
         for slot in hot_slots(self._measured):
             measured = self._measured[slot]
-            cause = (
-                "one client causes"
-                if measured.hottest > 0.8 * measured.load
-                else f"{FIXED}, which must not move, cause"
-            )
+            is_one_client = measured.hottest > HOT_SHARE * measured.load
+            cause = "one client causes" if is_one_client else f"{FIXED}, which must not move, cause"
             return f"{cause} most of the load of connection_point {slot}"
         is_paused = self._shared.now_ms < self._cross_machines_ms
         return "moves between machines pause, because the last ones had no effect" if is_paused else ""
@@ -310,7 +314,7 @@ class Rebalancing:
         shares = self._shares(busy, EVEN if self._rounds else UNEVEN)
         self._is_lopsided = bool(self._shares(busy, LOPSIDED))
         is_confirmed |= max(busy.values()) > 0.95 and min(busy.values()) < BUSY_MIN  # a backlog grows meanwhile
-        if not self._is_result_awaited():
+        if not self._is_result_awaited():  # between runs, only a lasting overload starts one
             self._overloaded = Counter({slot: self._overloaded[slot] + 1 for slot in shares})
             if not self._may_start_run():
                 self._restart()
@@ -354,7 +358,7 @@ class Rebalancing:
         for request, result in self._requests.items():
             if request.plan and result is None:
                 self._requests[request] = self._document("planned")
-        if not self._is_running:
+        if not self._is_running:  # only a plan was requested
             self._restart()
             return
         if self._was_undone():

@@ -29,10 +29,10 @@ class SliceRecord:
     """The id of the Ray node on which the process was placed, or "" if the coordinator has not chosen one."""
     is_starting: bool = False
     """Whether this coordinator has requested the process's start, and the process has neither joined nor failed."""
-    join: Join | None = None
-    connected: bool = True
-    view_sent: bool = False
-    installed: bool = False
+    join: Join | None = None  # the slice's addresses; None until it has joined, and after it is killed
+    connected: bool = True  # whether its lane to the coordinator is up
+    view_sent: bool = False  # whether a slice that scaling adds has been sent the view
+    installed: bool = False  # whether it has installed the view and connected to its peers
     asked: int = 0
     """The number of the pending request to migrate this connection point's clients away, or 0 if there is none."""
     moved: bool = False
@@ -49,17 +49,17 @@ class SliceRecord:
     Set if the process dies while a restarted coordinator is waiting for the processes to rejoin.
     """
     accepts_clients: bool = False
-    witnesses_sent: Witnesses | None = None
+    witnesses_sent: Witnesses | None = None  # the last list of machines sent for its fence (`membership/fence.py`)
     users_sent: int = 0
     users_version: int = 0
     """The user list version that this connection point has applied; `users_sent` is the latest sent to it."""
-    reload_sent: int = 0
+    reload_sent: int = 0  # the same pair for configuration changes
     reload_version: int = 0
-    conditions_sent: int = 0
+    conditions_sent: int = 0  # and for the list of conditions
     conditions_version: int = 0
-    counters: dict[str, int] = field(default_factory=dict)
-    measured: Report | None = None
-    measured_before: Report | None = None
+    counters: dict[str, int] = field(default_factory=dict)  # from the latest heartbeat
+    measured: Report | None = None  # the latest metrics report
+    measured_before: Report | None = None  # the previous one, for computing rates
     process: str = ""
     """The `Spawn.process` of this incarnation. After a failed start, the process in which to try again."""
 

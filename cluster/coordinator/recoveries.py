@@ -52,7 +52,7 @@ class Recoveries:
         self._scaling = scaling
         self._repairs = repairs
         self.recoveries: list[dict[str, object]] = []
-        self.recovered = 0
+        self.recovered = 0  # the number of completed recoveries
         self._configured = sizes_of(config)
 
     def dead_incarnations(self) -> dict[Peer, int]:
@@ -82,10 +82,10 @@ class Recoveries:
         for peer in dead:
             self._kill(peer, killed)
         shared.stored.leaving = [member for member in shared.stored.leaving if member.peer not in dead]
-        again = [peer for peer in dead if shared.in_force.member(peer) is not None]
-        for peer in set(dead) - set(again):
+        to_restart = [peer for peer in dead if shared.in_force.member(peer) is not None]
+        for peer in set(dead) - set(to_restart):
             del shared.records[peer]
-        self._roster.spawn(again)
+        self._roster.spawn(to_restart)
         self.connect()
 
     def _fail_over(self, dead: Sequence[Peer], recovery: Recovery) -> None:
@@ -99,7 +99,7 @@ class Recoveries:
         # The recovery waits for a worker's new process anyway, and a repair would start the matcher outside it.
         rebuilt = shared.guests() if shared.stored.workers_by else ()
         died = [peer.slot for peer in view.peers(MATCHER) if peer in dead and peer not in rebuilt]
-        empty = [peer.slot for peer in recovery.replaced if peer.layer == MATCHER]
+        empty = [peer.slot for peer in recovery.replaced if peer.layer == MATCHER]  # their subscriptions are lost
         owners, slots = fail_over(view.owners, died, empty)
         if not slots:
             return

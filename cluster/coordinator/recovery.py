@@ -49,17 +49,14 @@ class Recovery:
     If so, they must reread those files during the recovery to avoid writing duplicates.
     """
     phase: RecoveryPhase = RecoveryPhase.STARTING
-    view: View | None = None
-    waiting: set[Peer] = field(default_factory=set)
-    troubles: dict[Peer, str] = field(default_factory=dict)
+    view: View | None = None  # the new view, once all replacements have joined
+    waiting: set[Peer] = field(default_factory=set)  # the slices whose reply this phase still needs
+    troubles: dict[Peer, str] = field(default_factory=dict)  # why each failed start has failed
     retries: dict[Peer, int] = field(default_factory=dict)
-    """The time of the next attempt, in ms, for each process that failed to start.
-
-    `troubles` holds the reason for the failure.
-    """
+    """The time of the next attempt, in ms, for each process that failed to start."""
     times: PhaseTimes = field(default_factory=PhaseTimes)
     started_ms: int = field(init=False)
-    _waits: dict[Peer, int] = field(default_factory=dict)
+    _waits: dict[Peer, int] = field(default_factory=dict)  # each slice's latest backoff, in ms
 
     def __post_init__(self) -> None:
         self.started_ms = self.times.since_ms = self.now_ms

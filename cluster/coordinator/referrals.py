@@ -1,4 +1,7 @@
-"""Divides the capacity that the autoscaler borrows from partner clusters among the connection points."""
+"""Divides the capacity that the autoscaler borrows from partner clusters among the connection points.
+
+A *referral* sends a subscriber to a partner. A quota is what a connection point uses, plus an even share of the rest.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +47,10 @@ class ReferralDistribution:
         used = {peer: Counter(one.served) + Counter(one.pending) for peer, one in reports.items()}
         free = {url: limit - sum(one[url] for one in used.values()) for url, limit in request.limits.items()}
         self._round += 1  # rotates the remainder of the division
-        for place, (peer, own) in enumerate(used.items()):
-            turn = (place + self._round) % len(used)
-            quotas = {url: own[url] + (left + turn) // len(used) if left > 0 else 0 for url, left in free.items()}
+        for index, (peer, used_here) in enumerate(used.items()):
+            turn = (index + self._round) % len(used)
+            quotas = {
+                url: used_here[url] + (spare + turn) // len(used) if spare > 0 else 0 for url, spare in free.items()
+            }
             shared.out.append(Send(peer, ReferralQuotas(quotas, request.valid_ms)))
         return {"served": {url: sum(one.served.get(url, 0) for one in reports.values()) for url in request.limits}}

@@ -26,7 +26,7 @@ class Retirement:
     done: Callable[[int], None] | None
     """Called with the number of rules that had state for the device."""
     confirmed: set[Peer] = field(default_factory=set)
-    rules: int = 0
+    rules: int = 0  # how many rules have had state for the device so far
     divided: set[str] = field(default_factory=set)
     """The divided conditions that `rules` includes."""
     asked_ms: int | None = None
@@ -68,21 +68,18 @@ class Retirements:
             retirement.confirmed.clear()
 
     def advance(self, connection_points: list[Peer], now_ms: int) -> list[Send]:
-        """Complete the requests that are fully confirmed, and return the messages to send for those still pending.
-
-        A request needs a confirmation from every connection point.
-        """
+        """Complete the requests that are fully confirmed, and return the messages to send for those still pending."""
         out: list[Send] = []
-        for number, one in list(self._pending.items()):
-            missing = [peer for peer in connection_points if peer not in one.confirmed]
+        for number, retirement in list(self._pending.items()):
+            missing = [peer for peer in connection_points if peer not in retirement.confirmed]
             if not missing:
                 del self._pending[number]
-                self._results[number] = one.rules
+                self._results[number] = retirement.rules
                 if len(self._results) > RESULTS_KEPT:
                     del self._results[next(iter(self._results))]
-                if one.done is not None:
-                    one.done(one.rules)
-            elif one.asked_ms is None or now_ms - one.asked_ms >= ASK_AGAIN_MS:
-                one.asked_ms = now_ms
-                out += [Send(peer, one.request) for peer in missing]
+                if retirement.done is not None:
+                    retirement.done(retirement.rules)
+            elif retirement.asked_ms is None or now_ms - retirement.asked_ms >= ASK_AGAIN_MS:
+                retirement.asked_ms = now_ms
+                out += [Send(peer, retirement.request) for peer in missing]
         return out

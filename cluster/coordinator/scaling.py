@@ -105,8 +105,8 @@ class ScaleRequests:
         placement: str | None = None,
         cause: str | None = None,
         *,
-        names_matchers: bool,
-        workers_by: str = "",
+        names_matchers: bool,  # the request sets the number of matchers, which then overrides a pending repair
+        workers_by: str = "",  # the new `StoredState.workers_by`, or "" to keep it
     ) -> dict[str, Any]:
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
@@ -234,11 +234,12 @@ class ScaleRequests:
         """Return the target with a new worker for each one that is replaced, and with those that are starting."""
         shared, peers = self._shared, wanted.peers
         workers, known = shared.kept_workers(), shared.records.keys() | shared.stored.target.peers
-        new = by_position(without(wanted, known).slots)[: sum(worker[0] in replaced for worker in workers)]
+        new_workers = by_position(without(wanted, known).slots)[: sum(worker[0] in replaced for worker in workers)]
         staying = sorted(filter(peers.issuperset, {*workers, *shared.stored.workers}))
-        if new and wanted.shape[0] == 1 and peers == set().union(*staying, *new):
+        # If only workers remain, their slots must ascend together in all layers (see `worker_target`).
+        if new_workers and wanted.shape[0] == 1 and peers == set().union(*staying, *new_workers):
             return self._only_workers(wanted)
-        return wanted._replace(workers=(*staying, *new))
+        return wanted._replace(workers=(*staying, *new_workers))
 
     def _only_workers(self, wanted: Target) -> Target:
         """Return the target with a worker for each connection point of `wanted`."""

@@ -15,7 +15,7 @@ VALID_MS = 65_000
 class ServiceLoads:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
-        self._reports: dict[str, tuple[float, int]] = {}
+        self._reports: dict[str, tuple[float, int]] = {}  # process name -> (load, expiry time in ms)
 
     def record(self, loads: Mapping[str, float]) -> None:
         self._reports |= {name: (round(load, 3), self._shared.now_ms + VALID_MS) for name, load in loads.items()}

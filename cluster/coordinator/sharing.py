@@ -19,11 +19,7 @@ from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer, Spawn
 
 
 class Sharing:
-    """Decides `Spawn.process`.
-
-    Attributes:
-        placement: The effective `processes.placement`.
-    """
+    """Decides `Spawn.process`, the name of a slice's process. `placement` is the effective `processes.placement`."""
 
     def __init__(self, shared: SharedState, config: Config, operations: Operations, *, can_share: bool) -> None:
         self._shared = shared
@@ -44,25 +40,25 @@ class Sharing:
 
     def process_for(self, peer: Peer, incarnation: int) -> str:
         """Return the process for a slice's next incarnation, which has no record yet. "" means its own process."""
-        shared, new = self._shared, f"shared-{incarnation}"
+        shared, new_process = self._shared, f"shared-{incarnation}"
         records = shared.records
         running = [record.process for record in records.values() if record.process and record.is_running]
         if self.placement == "shared" or (self.placement == "auto" and shared.state is State.GATHERING):
-            return running[0] if running else new
-        if peer in records and (former := records[peer].process):
+            return running[0] if running else new_process
+        if peer in records and (former := records[peer].process):  # a replacement
             if former in running:
                 return former
             for record in records.values():  # the neighbours follow, even if their start is retried later
                 if record.process == former:
-                    record.process = new
-            return new
+                    record.process = new_process
+            return new_process
         if peer not in records and (worker := next((one for one in shared.stored.workers if peer in one), None)):
             first = next((records[one] for one in worker if one in records), None)
-            if first is None:
-                return new
+            if first is None:  # this is the first slice of a new worker
+                return new_process
             first.process = first.process or Spawn.own_process(first.incarnation)
             return first.process
         operation = self._operations.present
         if peer not in records and operation is not None and operation.placement == MERGE:
             return records[Peer(CONNECTION_POINT, operation.wanted[CONNECTION_POINT][0])].process
-        return new if peer.layer == CONNECTION_POINT and self.placement == "auto" else ""
+        return new_process if peer.layer == CONNECTION_POINT and self.placement == "auto" else ""

@@ -46,7 +46,7 @@ class SinkReports:
         }
         self._report = SinksReport("", rows)
         self._reported_ms = 0
-        self._retries: set[str] = set()
+        self._retries: set[str] = set()  # the sinks that an operator has asked to retry now
         self._push: tuple[Mapping[str, Any], int] | None = None
         """The web server's latest row, and when it arrived."""
         self.config: Callable[[], Config] = lambda: config
@@ -83,7 +83,7 @@ class SinkReports:
             orders["retry"], self._retries = sorted(self._retries), set()
             self._report, self._reported_ms = msgspec.convert(report, SinksReport), now_ms
             self._record_queues()
-        self._reported_ms = self._reported_ms or now_ms
+        self._reported_ms = self._reported_ms or now_ms  # before the first report, silence counts from the first call
         silent_ms = now_ms - self._reported_ms
         sinks: dict[str, dict[str, Any]]
         sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}

@@ -54,9 +54,10 @@ class Splitting:
         self._moves_clients = config.rebalancing.automatic
         self._operations = operations
         self._scaling = scaling
-        self._busy_ms = self._quiet_ms = self._counted_ms = 0
+        self._busy_ms = self._quiet_ms = 0  # how long the cluster has been busy or quiet; see SETBACK
+        self._counted_ms = 0  # when those were last updated
         self._operation = 0  # the last one whose outcome has been seen
-        self._resume_ms = 0
+        self._resume_ms = 0  # the end of the pause after an abort
         self._work = self._movable_work = 0.0  # since it became busy: all work, and what a split would move
         self._quiet_mean = 0.0  # of the cores in use, since it became quiet
         self._logged: set[str] = set()
@@ -73,8 +74,9 @@ class Splitting:
             self._busy_ms = self._quiet_ms = 0
             return
         points, quiet_cores = shared.in_force.peers(CONNECTION_POINT), settings.busy_cores / 2
+        # Each slice reports the CPU use of its whole process, so a shared process must count only once.
         total = sum(used / len(shared.in_process_of(peer)) for peer, used in cores.items())
-        if has_workers := shared.stored.workers_by == BY_LOAD:
+        if has_workers := shared.stored.workers_by == BY_LOAD:  # the load has already added workers
             load = 0.0 if is_rebalancing else total / len(points)
             is_quiet = resources is not None and total < quiet_cores * (len(points) - 1)
         else:
@@ -120,7 +122,8 @@ class Splitting:
         is_split_better = self._movable_work >= MOVABLE_BETTER * self._settings.busy_cores * self._work
         if not shared.stored.workers_by and (is_split_better or set(self._sizes().values()) != {1}):
             return False
-        present, (cores, memory, fill) = len(shared.in_force.connection_points), resources()
+        present = len(shared.in_force.connection_points)
+        cores, memory, fill = resources()
         # A new worker holds all subscriptions, so it may need as much memory as the largest process.
         size = max(one.measured.counters.get("resident_bytes", 0) for one in records if one.measured) or 1
         is_shared = any(one.join and one.join.shared_client_address for one in records)
@@ -230,10 +233,10 @@ class Splitting:
     def _slices_to_merge(self) -> list[Peer]:
         """Return the slices that a merge would move. There are none unless each layer has one slice."""
         shared = self._shared
-        home = shared.records[shared.in_force.peers(CONNECTION_POINT)[0]].process
-        if not home or set(self._sizes().values()) != {1}:
+        target_process = shared.records[shared.in_force.peers(CONNECTION_POINT)[0]].process
+        if not target_process or set(self._sizes().values()) != {1}:
             return []
-        return [peer for peer, record in shared.records.items() if record.process != home]
+        return [peer for peer, record in shared.records.items() if record.process != target_process]
 
     def _sizes(self) -> dict[str, int]:
         """Return the layer sizes to keep. A move that was aborted between two waves has left both sets of slices."""

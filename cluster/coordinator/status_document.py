@@ -20,10 +20,10 @@ from cluster.metrics.aggregates import of_cluster, of_slices, totals
 
 def _with_memory_share(report: Report, slices: int) -> Report:
     """Divide the memory of a shared process equally among its slices, so that sums count it once."""
+    if slices == 1:
+        return report
     share = report.counters.get("resident_bytes", 0) // slices
-    return (
-        report if slices == 1 else msgspec.structs.replace(report, counters=report.counters | {"resident_bytes": share})
-    )
+    return msgspec.structs.replace(report, counters=report.counters | {"resident_bytes": share})
 
 
 class StatusDocument:
@@ -55,14 +55,14 @@ class StatusDocument:
         }
         measures = of_slices(pairs)
         members, workers = [], shared.workers()
-        numbers = {peer: worker[0].slot for worker in workers for peer in worker}
+        worker_numbers = {peer: worker[0].slot for worker in workers for peer in worker}
         for peer, _ in self._roster.processes():
             row = self._row(peer, shared.records[peer])
             if peer in measures and shared.records[peer].join is not None:
                 row["measures"] = measures[peer]
                 row["totals"] = totals(peer.layer, pairs[peer][1])
-            if peer in numbers:
-                row["worker"] = numbers[peer]
+            if peer in worker_numbers:
+                row["worker"] = worker_numbers[peer]
             members.append(row)
         view, recovery, operation = shared.view, shared.recovery, self._operations.present
         document: ClusterStatus = {

@@ -40,7 +40,7 @@ class Steps:
         self._newcomers = newcomers
         self._leavers = leavers
         self._waves = waves
-        self._due = False
+        self._due = False  # whether the next step was deferred to the next tick
 
     def advance(self) -> None:
         """Start the next step of the scaling operation, unless a step is running or a prerequisite is missing."""
@@ -81,19 +81,19 @@ class Steps:
         """
         shared = self._shared
         before = shared.in_force
-        full = self._leavers.full(leavers)
+        with_clients = self._leavers.full(leavers)
         view = next_view(
             before,
             shared.stored.epoch + 1,
             shared.stored.target,
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
-            full,
+            with_clients,
             self._waves.groups(shared.stored.strategy, owners, is_urgent=self._operations.changes_placement),
         )
         if view is not None:
             return view
-        self._leavers.move_clients(full)
+        self._leavers.move_clients(with_clients)
         if not self._leavers.take_moved(before.connection_points):
             return None
         # Changing only the epoch flushes the notifications that are in flight to migrated clients.

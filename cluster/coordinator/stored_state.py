@@ -115,11 +115,11 @@ class Step(msgspec.Struct):
     """The history entry for one step (view change) of a scaling operation."""
 
     epoch: int
-    groups: int
+    groups: int  # the key groups that changed matcher
     entries: int
     bytes: int
     phases_ms: dict[str, int]
-    outcome: str
+    outcome: str  # "committed" or "aborted"
 
 
 class Operation(msgspec.Struct):

@@ -246,7 +246,6 @@ def _order_of_moves(before: Column, after: Column) -> list[int]:
     rank_in_route = np.empty(len(groups), np.int64)
     rank_in_route[by_route] = np.arange(len(groups)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
     # lexsort sorts by its last key: the fraction of the route that precedes the group. The other keys break ties.
-    ordered: list[int] = groups[
-        np.lexsort((groups, first_of_route[route_of], rank_in_route / sizes[route_of]))
-    ].tolist()
+    order = np.lexsort((groups, first_of_route[route_of], rank_in_route / sizes[route_of]))
+    ordered: list[int] = groups[order].tolist()
     return ordered

@@ -73,11 +73,11 @@ class Transition:
     """Whether access points buffer traffic until the commit (the `stop_swap` strategy)."""
     now_ms: int
     phase: TransitionPhase = TransitionPhase.PREPARING
-    waiting: set[Peer] = field(default_factory=set)
+    waiting: set[Peer] = field(default_factory=set)  # the slices whose reply this phase still needs
     times: PhaseTimes = field(default_factory=PhaseTimes)
-    entries: int = 0
+    entries: int = 0  # with `bytes`, the amount of copied state that the Ready replies report
     bytes: int = 0
-    reason: str | None = None
+    reason: str | None = None  # why the change was aborted
     started_ms: int = field(init=False)
 
     def __post_init__(self) -> None:
@@ -112,10 +112,10 @@ class Transition:
 
     def copy(self) -> list[Instruction]:
         """Start the COPYING phase, in which matchers and exit points transfer state to its new owners."""
-        workers = [peer for peer in self.peers if peer.layer in (MATCHER, EXIT_POINT)]
+        copiers = [peer for peer in self.peers if peer.layer in (MATCHER, EXIT_POINT)]
         begin = Begin(self.epoch, self.park)
         recipients = [peer for peer in self.peers if peer.layer in (ACCESS_POINT, EXIT_POINT)]
-        return self._enter(TransitionPhase.COPYING, workers, begin, recipients)
+        return self._enter(TransitionPhase.COPYING, copiers, begin, recipients)
 
     def commit(self) -> list[Instruction]:
         """Start the SWITCHING phase, which moves traffic to the new view. The commit must already be persisted."""
@@ -130,9 +130,9 @@ class Transition:
         assert not self.decided, f"epoch {self.epoch} is decided and cannot be aborted"
         self.reason = reason
         lost = set(gone)
-        left = [peer for peer in self.peers if peer not in lost]
+        reachable = [peer for peer in self.peers if peer not in lost]
         # Lost slices also receive Abort, because they may still be running.
-        out = self._enter(TransitionPhase.ABORTING, left, Abort(self.epoch), self.peers)
+        out = self._enter(TransitionPhase.ABORTING, reachable, Abort(self.epoch), self.peers)
         self._finish_if_done()
         return out
 

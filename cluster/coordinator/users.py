@@ -112,15 +112,11 @@ class UserDistribution:
         stored.users = Users(stored.users_version if document else 0, document)
         self._warnings = self._conditions.users_changed()
         shared.persist()
-        if former is None:
+        if former is None:  # the first list, for which a starting cluster has kept its clients out
             if shared.state is State.SERVING and shared.recovery is None:
-                self._roster.open_to_clients(
-                    [
-                        slot
-                        for slot in shared.in_force.connection_points
-                        if not shared.records[Peer(CONNECTION_POINT, slot)].moving
-                    ]
-                )
+                points = shared.in_force.connection_points
+                staying = [slot for slot in points if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
+                self._roster.open_to_clients(staying)
             return
         for peer, record in sorted(shared.records.items()):
             if record.accepts_clients and record.join is not None:

@@ -92,7 +92,8 @@ class SliceWatcher:
         self._steps.start_deferred()
 
     def _discount_core_waits(self) -> None:
-        late_ms, before, self._core_waits_ms = self._shared.now_ms - LATE_MS, self._core_waits_ms, {}
+        late_ms = self._shared.now_ms - LATE_MS
+        before, self._core_waits_ms = self._core_waits_ms, {}
         for record in self._shared.records.values():
             if record.join is not None and record.heard_ms <= late_ms:
                 total_ms = self._core_waits_ms[record.join] = self.core_wait_ms(record.join)

@@ -56,10 +56,10 @@ class Waves:
             return KEY_GROUPS
         view = self._shared.in_force
         tables = {table.tobytes() for table in tables_of(owners)}
-        only_fills = all(view.copies[index].owners in tables for index in view.serving)
-        filled = max(len(tables) - len(view.serving), 1) if only_fills else 1
-        held = self.subscription_bytes() * filled
-        by_bytes = KEY_GROUPS if not held else self._shared.settings.wave_bytes * KEY_GROUPS // held
+        only_fills = all(view.copies[index].owners in tables for index in view.serving)  # no serving copy changes
+        new_copies = max(len(tables) - len(view.serving), 1) if only_fills else 1
+        total_bytes = self.subscription_bytes() * new_copies
+        by_bytes = KEY_GROUPS if not total_bytes else self._shared.settings.wave_bytes * KEY_GROUPS // total_bytes
         return max(min(KEY_GROUPS if only_fills or is_urgent else self._groups, by_bytes), 1)
 
     def relocation_strategy(self) -> str:

@@ -50,14 +50,14 @@ REFUSING_GAUGE = "limit_refusing:"
 """The same for those of them that have refused or dropped something within RECENT_S."""
 QUOTA_USED_GAUGE, QUOTA_LIMIT_GAUGE = "quota_used:", "quota_limit:"
 """Followed by `SETTING:SUBJECT`, the use and the size of a quota, such as that of one user."""
-NEAR_PERCENT = 80
+NEAR_PERCENT = 80  # a limit counts as nearly reached from this use
 MEMORY = "the memory of the machine or container"
 MEMORY_ADVICE = "add memory, or lower durable.total_bytes, durable.session_bytes, folding.bytes and valid.bytes"
 OPEN_FILES = "the open-file limit"
 """Takes the place of the setting `client_limits.connections` where it allows fewer connections."""
 OPEN_FILES_ADVICE = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE with systemd), and restart the broker"
 _SYSTEM_ADVICE = {OPEN_FILES: OPEN_FILES_ADVICE, MEMORY: MEMORY_ADVICE}
-OF_CLIENT = "client "
+OF_CLIENT = "client "  # how a `LimitUse.subject` that is a client begins
 PUSH_SINK = "web.push"
 """The name under which Web Push is listed among the sinks, whose own names have no dot."""
 
@@ -103,7 +103,7 @@ class Flow(msgspec.Struct, frozen=True):
     last_loss: str = ""
     last_loss_s: float | None = None
     """How long ago it last dropped data or set them aside, or None if it never has."""
-    is_loss_certain: bool = True
+    is_loss_certain: bool = True  # False if there is only a possible gap
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -343,7 +343,7 @@ class SkippedReadings(NamedTuple):
     readings: int = 0
     reason: str = ""
     """The most frequent reason, as text for users."""
-    are_all: bool = False
+    are_all: bool = False  # whether the condition has used no reading at all
 
 
 def skipped_by_condition(heartbeats: Iterable[Mapping[str, int]]) -> dict[str, SkippedReadings]:

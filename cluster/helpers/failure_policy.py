@@ -92,20 +92,21 @@ class FailurePolicy:
         """Whether the caller should probe during the delay that `failed` has just returned."""
         self.tried = 0
         """The index of the next item to probe. All earlier items have failed while the head was in doubt."""
-        self._tried_s = 0.0
+        self._tried_s = 0.0  # when the last probe failed
         self._last_attempts = 0
         """How many items at the head of the queue become dead letters if they fail again."""
         self._can_probe = evidence is not None
         self._evidence = evidence or Evidence()
-        self._arrivals = self._evidence.arrivals
+        self._arrivals = self._evidence.arrivals  # as of the latest failure
         self._batch_size = batch_size
         self._retry_s = retry_s
         self._jitter = jitter
         self._give_up_s = give_up_s
         self._suspects = 0
         """How many items at the head of the queue belong to the batch that was refused last."""
-        self._delays = self._breaks = self._unclear = 0
-        self._failing_since_s: float | None = None
+        self._delays = 0  # the exponent of the backoff
+        self._breaks = self._unclear = 0  # the failures that count towards BREAKS_MAX and UNCLEAR_MAX
+        self._failing_since_s: float | None = None  # when the head first failed
 
     @property
     def has_evidence(self) -> bool:
@@ -137,13 +138,13 @@ class FailurePolicy:
             self._failing_since_s = now_s
         self._breaks = self._breaks + 1 if failure == "broken" and count == 1 else 0
         failing_s = 0.0 if self._failing_since_s is None else now_s - self._failing_since_s
-        if self.tried and self.has_evidence:
+        if self.tried and self.has_evidence:  # the destination works, so the probed items get their last attempt
             self._last_attempts = self.tried
             self._delays = self._unclear = self.tried = 0
         self._arrivals, self.is_in_doubt = self._evidence.arrivals, False
         if failure == "stalled":
             self._last_attempts = min(self._last_attempts, 1)
-            if failing_s < STALLED_S:
+            if failing_s < STALLED_S:  # too early to suspect the item
                 failure, self._last_attempts = "outage", 0
         if count == 1 and (failing_s >= self._give_up_s or self._blames_head(failure, now_s)):
             self.removed()
@@ -166,7 +167,7 @@ class FailurePolicy:
             return failure == "invalid" or self._breaks >= BREAKS_MAX
         if not self._can_probe:
             return failure == "refused"
-        if self._last_attempts:
+        if self._last_attempts:  # something else has arrived since the head was in doubt
             self._unclear += failure == "stalled"
             return failure != "stalled" or self._unclear >= UNCLEAR_MAX
         if has_waited := self.tried > 0 and now_s - self._tried_s >= DOUBT_S:

@@ -69,19 +69,17 @@ def _fields(path: Path) -> dict[str, int]:
 @cache
 def _groups(proc: Path, controller: str) -> dict[Path, Path]:
     """Return the folders of this process's control group and its visible ancestors, by name, outermost first."""
-    found: dict[Path, Path] = {}
+    folders: dict[Path, Path] = {}
     with suppress(*_UNKNOWN):
-        groups, mounts = (
-            os.fsdecode((proc / "self" / one).read_bytes()).splitlines() for one in ("cgroup", "mountinfo")
-        )
-        paths = {
-            one: Path(path) for _, names, path in (line.split(":", 2) for line in groups) for one in names.split(",")
-        }
+        groups = os.fsdecode((proc / "self" / "cgroup").read_bytes()).splitlines()
+        mounts = os.fsdecode((proc / "self" / "mountinfo").read_bytes()).splitlines()
+        entries = (line.split(":", 2) for line in groups)  # hierarchy id, controllers, path of the group
+        paths = {name: Path(path) for _, names, path in entries for name in names.split(",")}
         is_v1 = controller in paths  # the line of version 2 names no controller
-        own = paths[controller if is_v1 else ""]
-        for _, _, _, root, point, *_, kind, _, options in (line.split(" ") for line in mounts):
+        own_group = paths[controller if is_v1 else ""]
+        for _, _, _, root, mount_point, *_, kind, _, options in (line.split(" ") for line in mounts):
             if (kind == "cgroup" and controller in options.split(",")) if is_v1 else kind == "cgroup2":
                 # A container may have only its own group mounted, which is then the mount's root.
-                visible = [one for one in (*reversed(own.parents), own) if one.is_relative_to(root)]
-                found |= {one: point / one.relative_to(root) for one in visible}
-    return found
+                visible = [one for one in (*reversed(own_group.parents), own_group) if one.is_relative_to(root)]
+                folders |= {one: mount_point / one.relative_to(root) for one in visible}
+    return folders

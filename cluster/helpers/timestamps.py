@@ -26,6 +26,7 @@ If a file also has later times, an earlier one is assumed to come from a clock t
 Order = str
 ORDERS: Final = ("day-first", "month-first")
 
+# Groups: 1, 3 and 4 are the date's numbers, 2 their separator, 5 to 7 the time, and 8 the "a" or "p" of am or pm.
 DATE = re.compile(
     r"(\d{1,4})\s*([./-])\s*(\d{1,2})\s*\2\s*(\d{1,4})"
     r"(?:[ T,]+(\d{1,2})[:.](\d\d)(?:[:.](\d\d)(?:[.,]\d+)?)?\s*(?:([ap])\.?m\.?)?)?",
@@ -72,7 +73,7 @@ def _written(text: str, order: Order | None, zone: tzinfo) -> float | None:
     match = DATE.fullmatch(text)
     try:
         if match is None or len(match[1]) == 4:
-            if text.replace(".", "", 1).isdecimal() and len(text.partition(".")[0]) > 8:
+            if text.replace(".", "", 1).isdecimal() and len(text.partition(".")[0]) > 8:  # 8 digits are YYYYMMDD
                 return seconds_at(float(text))
             moment = _year_first_or_named(text)
         else:
@@ -82,9 +83,8 @@ def _written(text: str, order: Order | None, zone: tzinfo) -> float | None:
             hour = int(match[5] or 0)
             if match[8]:
                 hour = hour % 12 + (12 if match[8] in "pP" else 0)
-            moment = datetime(
-                year + 2000 if year < 100 else year, month, day, hour, int(match[6] or 0), int(match[7] or 0)
-            )
+            year += 2000 if year < 100 else 0
+            moment = datetime(year, month, day, hour, int(match[6] or 0), int(match[7] or 0))
     except (ValueError, OverflowError):
         return None
     return (moment if moment.tzinfo else moment.replace(tzinfo=zone)).timestamp()

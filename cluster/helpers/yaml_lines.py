@@ -94,23 +94,23 @@ class Lines:
             try:
                 return msgspec.convert(document, kind)
             except msgspec.ValidationError as error:
-                wanted = re.fullmatch(
-                    r"Expected `(str|int|float)(?: \| null)?`, got `.*?`(?: - at `\$(.*)`)?", str(error)
-                )
-                if wanted is None:
+                # msgspec reports one mismatch at a time, with its type and path. Replace that value, and try again.
+                pattern = r"Expected `(str|int|float)(?: \| null)?`, got `.*?`(?: - at `\$(.*)`)?"
+                mismatch = re.fullmatch(pattern, str(error))
+                if mismatch is None:
                     raise
-                parts = re.findall(r"\[(\d+)\]|\.([^.\[]+)", wanted[2] or "")
+                parts = re.findall(r"\[(\d+)\]|\.([^.\[]+)", mismatch[2] or "")
                 path = [int(place) if place else key for place, key in parts]
-                text = (self.texts if wanted[1] == "str" else self._quoted_numbers).get((*within, *path))
-                if text is None:
+                replacement = (self.texts if mismatch[1] == "str" else self._quoted_numbers).get((*within, *path))
+                if replacement is None:
                     raise
                 if not path:
-                    document = text
+                    document = replacement
                     continue
                 holder = document
                 for part in path[:-1]:
                     holder = holder[part]
-                holder[path[-1]] = text
+                holder[path[-1]] = replacement
 
     def _plain(self, node: yaml.Node, path: Path) -> Any:
         self._left -= 1
@@ -120,7 +120,7 @@ class Lines:
         if isinstance(node, yaml.CollectionNode) and node.tag not in PLAIN:
             raise ConfigError(f"{self.source}:{node.start_mark.line + 1}: not YAML: {node.tag} is not known here")
         if isinstance(node, yaml.MappingNode):
-            found: dict[str, Any] = {}
+            explicit: dict[str, Any] = {}
             merged: dict[str, Any] = {}
             for key, value in node.value:
                 line = key.start_mark.line + 1
@@ -134,12 +134,12 @@ class Lines:
                     continue
                 if not isinstance(key, yaml.ScalarNode):
                     raise ConfigError(f"{self.source}:{line}: a key that is a list or a mapping")
-                if key.value in found:
+                if key.value in explicit:
                     first = self.lines[(*path, key.value)]
                     raise ConfigError(f"{self.source}:{line}: {key.value} is given twice, first in line {first}")
                 self.lines[(*path, key.value)] = line
-                found[key.value] = _in_unit(key.value, self._plain(value, (*path, key.value)))
-            return {**merged, **found}
+                explicit[key.value] = _in_unit(key.value, self._plain(value, (*path, key.value)))
+            return {**merged, **explicit}
         if isinstance(node, yaml.SequenceNode):
             return [self._plain(one, (*path, place)) for place, one in enumerate(node.value)]
         return self._scalar(node, path)
@@ -150,19 +150,19 @@ class Lines:
                 self._quoted_numbers[path] = int(node.value)
             return self._loader.construct_object(node)
         text = node.value
-        found: Any
+        value: Any
         if re.fullmatch(r"[+-]?0\d+", text, re.ASCII):
-            found = int(text)
+            value = int(text)
         elif re.fullmatch(r"[+-]?\d+(\.\d*)?[eE][+-]?\d+", text, re.ASCII):
             number = float(text)
-            found = int(number) if number.is_integer() else number
-        elif ":" in text and node.tag in NUMBERS:
-            found = text
+            value = int(number) if number.is_integer() else number
+        elif ":" in text and node.tag in NUMBERS:  # YAML 1.1 would read 1:30 as a number in base 60
+            value = text
         else:
-            found = self._loader.construct_object(node)
-        if not isinstance(found, str | None):
+            value = self._loader.construct_object(node)
+        if not isinstance(value, str | None):
             self.texts[path] = text
-        return found
+        return value
 
 
 def _quoting_hint(text: bytes, mark: yaml.Mark | None) -> str:
@@ -207,5 +207,5 @@ def _in_unit(key: str, value: Any) -> Any:
         seconds = seconds_of(value, key)
     else:
         return value
-    found = round(seconds * 1000, 6) if key.endswith("_ms") else round(seconds, 9)
-    return int(found) if found.is_integer() else found
+    amount = round(seconds * 1000, 6) if key.endswith("_ms") else round(seconds, 9)
+    return int(amount) if amount.is_integer() else amount

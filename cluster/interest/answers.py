@@ -1,5 +1,6 @@
 """What is wanted of a source, as an encoded filter, and how such answers are merged and compared.
 
+An *answer* is a connection point's reply to a source's announcement: the readings that its subscribers want.
 Many sources have the same announcement and get the same answers, so the results are cached.
 """
 

@@ -78,8 +78,9 @@ class Boxes(Generic[T]):
 
     def __init__(self) -> None:
         self._columns: dict[str, _Column] = {}
-        self._entries: dict[int, tuple[T, tuple[str, ...]]] = {}
-        self._free: list[int] = []
+        self._entries: dict[int, tuple[T, tuple[str, ...]]] = {}  # by row, the item and its box's attributes
+        self._free: list[int] = []  # the unused rows
+        # By row: the initial score (0, or _EXCLUDED if unused), `Box.needed` and `Box.is_open`.
         self._scores, self._needed, self._open = array("i"), array("i"), array("b")
 
     def add(self, box: Box, item: T) -> int:

@@ -84,6 +84,7 @@ def could_match(card: SourceCard, form: NormalForm) -> bool:
 def is_covered(announcement: NormalForm, permitted: NormalForm) -> bool:
     """Return whether a user who may receive `permitted` may receive everything that a source announces."""
     tested = {atom.attribute for atoms in permitted for atom in atoms if not isinstance(atom, GeoAtom)}
+    # An attribute that the permission tests, but that the source does not announce, counts as absent.
     closed = tuple(
         (*atoms, *(Kinds(name, ABSENT) for name in tested - by_attribute(atoms).keys())) for atoms in announcement
     )

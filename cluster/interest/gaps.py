@@ -83,10 +83,10 @@ def _gaps(area: Box, quadrant: Box, regions: list[Box], levels: int) -> Iterator
     large = [one for one in inside if one.north - one.south >= height and one.east - one.west >= width]
     if not inside:
         yield quadrant
-    elif levels > 1 and all(quadrant.without(one) for one in large):
+    elif levels > 1 and all(quadrant.without(one) for one in large):  # no region covers it entirely
         for child in quadrant.quadrants():
             yield from _gaps(area, child, inside, levels - 1)
-    elif len(large) == len(inside):
+    elif len(large) == len(inside):  # otherwise a small source covers the whole quadrant
         rest = [quadrant]
         for region in sorted(large):
             rest = [piece for one in rest for piece in one.without(region)]

@@ -103,6 +103,7 @@ def _groupings(conjunctions: list[Conjunction], count: int) -> Iterator[list[lis
         if not any(spreads.values()):
             return 0, members, []
         name = max(sorted(spreads), key=spreads.__getitem__)
+        # -1 stands for "not tested", so a cut there separates the members that test the attribute from the rest.
         cut = -1 if spreads[name] > 1 else min(columns[name]) + spreads[name] / 2
         halves: tuple[list[int], list[int]] = [], []
         for index in members:

@@ -1,5 +1,6 @@
 """Chooses which sources a subscription keeps awake: a fixed number per cell, rotated over time.
 
+A *card* describes one source: its announced attributes, and details such as its battery level (`cards.py`).
 A *cell* is the set of sources that have the same key under the subscription's `per`.
 
 The choice is a filter such as `station in (4, 8, 11)`, which the client adds to its subscription. The other sources are
@@ -48,7 +49,7 @@ class _Candidate:
     is_chosen: bool = False
     active_s: float = -math.inf
     """When the source was chosen, or last delivered a reading."""
-    released_s: float = -math.inf
+    released_s: float = -math.inf  # when it was last among the chosen, which is when its rest began
     silent_s: float = -math.inf
     """When the source was last found to be silent."""
 
@@ -80,7 +81,7 @@ class Selection:
         self._candidates: dict[_Identity, _Candidate] = {}
         self._names: list[str] = []
         """The attributes that identify the candidates."""
-        self._rotation_s: float | None = None
+        self._rotation_s: float | None = None  # when the next rotation is due
         self.unusable: list[SourceCard] = []
         self.ambiguous: list[_Identity] = []
 
@@ -111,6 +112,7 @@ class Selection:
         for card in cards:
             name = next((name for name in names if name in card.fixed), None)
             candidate = history.get((card.publisher, card.number))
+            # `DirectoryCopy` makes a new card for each change, so the same object still has the same cell.
             is_known = candidate is not None and candidate.card is card
             cell = candidate.cell if candidate and is_known else self._per.key(_typical_reading(card), card.publisher)
             if name is None or cell is None:

@@ -8,9 +8,7 @@ _TWINS = str.maketrans(
     "АВЕКМНОРСТУХаеорсухіјѕΑΒΕΖΗΙΚΜΝΟΡΤΥΧοº‐‑‒–—−‘’‚“”„ıℓ",
     "ABEKMHOPCTYXaeopcyxijsABEZHIKMNOPTYXo°------'''\"\"\"il",
 )
-"""Maps Cyrillic and Greek letters and typographic punctuation to their look-alikes. NFKC normalisation covers the
-rest.
-"""
+"""Maps Cyrillic and Greek letters and typographic punctuation to their look-alikes. NFKC covers the rest."""
 
 
 def appearance(text: str) -> str:
@@ -20,9 +18,7 @@ def appearance(text: str) -> str:
 
 
 def difference(found: str, asked: str) -> str | None:
-    """Describe the differing code points of two look-alike strings. Return None if they are equal or visibly
-    different.
-    """
+    """Describe the differing code points of two look-alike strings; None if they are equal or visibly different."""
     if found == asked or appearance(found) != appearance(asked):
         return None
     start = 0

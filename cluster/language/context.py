@@ -98,19 +98,17 @@ def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str
 
 
 def predicate_of(kind: type[Predicate], *fields: Any) -> Predicate:
-    """Build and validate a predicate whose values may be `$names`. Raises FilterError if no context can make it
-    valid.
-    """
+    """Build and validate a predicate whose values may be `$names`. Raises FilterError if it can never be valid."""
     if ContextName not in map(type, fields[1] if kind is Membership else fields):
         return _CHECKED[kind](*fields)
     # Validate the literal values by substituting valid placeholders for the variables.
-    harmless: tuple[object, ...] = ()
+    placeholders: tuple[object, ...] = ()
     if kind is WithinBox or kind is NearPoint:
-        harmless = (*fields[:2], -90, 0, 90, 0)
+        placeholders = (*fields[:2], -90, 0, 90, 0)  # valid as a box's edges, and as a circle's centre and radius
     elif kind is Range:
-        harmless = (next((one for one in fields[1:] if not isinstance(one, ContextName)), 0),) * 3
-    if harmless:
-        _CHECKED[kind](*(harmless[at] if isinstance(one, ContextName) else one for at, one in enumerate(fields)))
+        placeholders = (next((one for one in fields[1:] if not isinstance(one, ContextName)), 0),) * 3
+    if placeholders:
+        _CHECKED[kind](*(placeholders[at] if isinstance(one, ContextName) else one for at, one in enumerate(fields)))
     return kind(*fields)
 
 
@@ -152,9 +150,7 @@ class OpenPredicate(msgspec.Struct, frozen=True):
     """The constant that replaces the predicate while a variable is unset: false, or true if it is negated."""
 
     def bound(self, context: Context) -> Tree:
-        """Return this predicate with the client's variables substituted. Raises FilterError if a value is invalid for
-        its position.
-        """
+        """Return this predicate with the client's variables substituted. Raises FilterError for an invalid value."""
         return bound_predicate(self.predicate, context) or self.unknown
 
 

@@ -12,7 +12,7 @@ from cluster.language.holds import normal_matches, value_holds
 from cluster.language.normal import GeoAtom, Interval, NormalForm, OneOf, Pattern, StringInterval
 
 TRIES: Final = 200
-"""How many remainders are examined, and how many readings in each."""
+"""How many remainders (possibly uncovered parts of the narrow filter) are examined, and how many readings in each."""
 _ABSENT: Final = object()
 _SHARES: Final = (0.5, 0.1, 0.9, 0.01, 0.99, 0.3, 0.7)
 """The positions inside a range that are tried. Those near the ends find the rim of a circle."""

@@ -4,6 +4,8 @@ A covers B if nothing is left of B after subtracting each conjunction of A. The 
 "not shown": the test knows only the contradictions that `combine.py` finds, simple relations between string patterns,
 and circles that contain a circle or a box. It also gives up after a fixed amount of work.
 
+A `Draft` is a conjunction whose tests (atoms, `normal.py`) are grouped by attribute.
+
 Source: CUPUS, OpenIoT deliverable D4.5.1, section 4.4.1.
 """
 

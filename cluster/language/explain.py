@@ -85,16 +85,16 @@ class Explanation(msgspec.Struct, frozen=True):
 
     def to_json(self) -> dict[str, Any]:
         """Return the explanation as a new JSON object, with `value` as "true", "false" or "unknown"."""
-        found: dict[str, Any] = {"kind": self.kind, "value": WORDS[self.value], "text": self.text}
-        found["position"] = self.position
+        document: dict[str, Any] = {"kind": self.kind, "value": WORDS[self.value], "text": self.text}
+        document["position"] = self.position
         if self.operands:
-            found["decided_by"] = list(self.decided_by)
-            found["operands"] = [operand.to_json() for operand in self.operands]
+            document["decided_by"] = list(self.decided_by)
+            document["operands"] = [operand.to_json() for operand in self.operands]
         else:
-            found |= {"reason": self.reason, "detail": self.detail}
+            document |= {"reason": self.reason, "detail": self.detail}
             if self.off_by is not None:
-                found["off_by"] = self.off_by
-        return found
+                document["off_by"] = self.off_by
+        return document
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Explanation:
@@ -169,7 +169,7 @@ def _to_change(node: Explanation, wanted: tuple[bool | None, ...]) -> tuple[Expl
     if node.kind == "is not true":
         return _to_change(node.operands[0], (False, None) if True in wanted else (True,))
     choices = [_to_change(operand, wanted) for operand in node.operands]
-    if (node.kind == "and") is (True in wanted):
+    if (node.kind == "and") is (True in wanted):  # a true `and` or a false `or` needs all operands; else one suffices
         return tuple(one for choice in choices for one in choice)
     return min(choices, key=len)
 
@@ -208,37 +208,33 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
     if unknown is not None:
         return unknown
     value: Any = attributes[node.attribute]
-    found = _held(node.attribute, attributes)
+    described = _held(node.attribute, attributes)
     if isinstance(node, Membership):
         listed = evaluate(node, attributes) is True
         words = "is" if listed else "is not"
         if not listed:
-            found = _unlike(node.attribute, value, node.values) + found
-        return Finding("listed" if listed else "not_listed", f"{found}: {words} among the {len(node.values)}")
+            described = _unlike(node.attribute, value, node.values) + described
+        return Finding("listed" if listed else "not_listed", f"{described}: {words} among the {len(node.values)}")
     if isinstance(node, StringMatch):
         matches = evaluate(node, attributes) is True
         if not matches and node.operator not in ("like", "matches"):
             # Look for look-alike characters in the part of the value that the operator compares.
             size = len(node.text)
             part = {"starts_with": value[:size], "ends_with": value[-size:]}.get(node.operator, value)
-            found = _unlike(node.attribute, part, (node.text,)) + found
-        words = (
-            f"it {_OUTCOMES.get(node.operator, node.operator)} that"
-            if matches
-            else f"not what {node.operator} asks for"
-        )
-        return Finding("matched" if matches else "not_matched", f"{found}: {words}")
-    # A comparison is treated as a range of one value. The finding says where the value is, whatever the operator asks
-    # for.
+            described = _unlike(node.attribute, part, (node.text,)) + described
+        verb = _OUTCOMES.get(node.operator, node.operator)
+        words = f"it {verb} that" if matches else f"not what {node.operator} asks for"
+        return Finding("matched" if matches else "not_matched", f"{described}: {words}")
+    # A comparison is treated as a range of one value. The finding says where the value is, whatever the operator.
     low, high = (node.low, node.high) if isinstance(node, Range) else (node.value, node.value)
-    found = _unlike(node.attribute, value, (low, high)) + found
+    described = _unlike(node.attribute, value, (low, high)) + described
     if value < low:
-        return _beside("below", low, value, found)
+        return _beside("below", low, value, described)
     if value > high:
-        return _beside("above", high, value, found)
+        return _beside("above", high, value, described)
     if isinstance(node, Range):
-        return Finding("within", f"{found}: within")
-    return Finding("equal", f"{found}: equal")
+        return Finding("within", f"{described}: within")
+    return Finding("equal", f"{described}: equal")
 
 
 def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
@@ -253,17 +249,17 @@ def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
     return ""
 
 
-def _beside(code: str, bound: Scalar, value: Scalar, found: str) -> Finding:
+def _beside(code: str, bound: Scalar, value: Scalar, described: str) -> Finding:
     if isinstance(value, bool):
-        return Finding("different", f"{found}: different")
+        return Finding("different", f"{described}: different")
     if isinstance(value, str) or isinstance(bound, str):
-        return Finding(code, f"{found}: {'before' if code == 'below' else 'behind'} {literal_text(bound)}")
+        return Finding(code, f"{described}: {'before' if code == 'below' else 'behind'} {literal_text(bound)}")
     try:
         # Subtract exactly: 2**53 + 1 and 2.0**53 differ, although their floating-point difference is 0.
         off_by = float(abs(Fraction(value) - Fraction(bound)))
     except OverflowError:
-        return Finding(code, f"{found}: {code} {literal_text(bound)}")
-    return Finding(code, f"{found}: {off_by:.6g} {code} {literal_text(bound)}", off_by)
+        return Finding(code, f"{described}: {code} {literal_text(bound)}")
+    return Finding(code, f"{described}: {off_by:.6g} {code} {literal_text(bound)}", off_by)
 
 
 def _place_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Finding:

@@ -155,7 +155,7 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
     form = filter.normal_form if isinstance(filter, Filter) else filter
     if not seen.readings:
         return Fit(True, ())
-    wanted: dict[str, int] = {}
+    accepted_types: dict[str, int] = {}
     failing: list[dict[str, int]] = []
     possible = False
     for conjunction in form:
@@ -163,16 +163,16 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
         for atom in conjunction:
             mask = _mask(atom)
             for name in names_of(atom):
-                wanted[name] = wanted.get(name, 0) | mask
+                accepted_types[name] = accepted_types.get(name, 0) | mask
                 if not mask & seen.kinds(name):
                     fails[name] = mask
         possible = possible or not fails
         failing.append(fails)
-    unfit = {name: mask for name, mask in wanted.items() if not mask & seen.kinds(name)}
+    unfit = {name: mask for name, mask in accepted_types.items() if not mask & seen.kinds(name)}
     if not unfit and not possible:
         # Each attribute fits some conjunction, but no conjunction fits as a whole. Report the closest one.
         unfit = min(failing, key=len)
-    reported = sorted(unfit.items(), key=lambda one: one[0] in seen.names)[:MAX_MISFITS]
+    reported = sorted(unfit.items(), key=lambda one: one[0] in seen.names)[:MAX_MISFITS]  # unknown names first
     return Fit(possible, tuple(_misfit(name, mask, seen) for name, mask in reported), seen.readings)
 
 

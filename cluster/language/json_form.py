@@ -93,34 +93,34 @@ def tree_of_json(found: object, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
     return read
 
 
-def _read(found: object, path: str, levels: int, limits: FilterLimits) -> Tree:
-    if levels < 0:
+def _read(document: object, path: str, levels_left: int, limits: FilterLimits) -> Tree:
+    if levels_left < 0:
         raise FilterError(f"more than {limits.depth} levels deep", limit=limits.depth)
-    if not isinstance(found, Mapping):
-        raise FilterError(f"{path}: expected an object with 'op', found {type(found).__name__}")
-    operator = found.get("op")
+    if not isinstance(document, Mapping):
+        raise FilterError(f"{path}: expected an object with 'op', found {type(document).__name__}")
+    operator = document.get("op")
     if operator in ("and", "or"):
-        operands = _fields(found, path, "of")[0]
+        operands = _fields(document, path, "of")[0]
         if not isinstance(operands, list | tuple) or len(operands) < 2:
             raise FilterError(f"{path}: {operator} needs a list of at least two filters under 'of'")
         if len(operands) > limits.predicates:
             raise FilterError(f"{path}: more than {limits.predicates} predicates", limit=limits.predicates)
-        inside = [_read(each, f"{path}.of[{index}]", levels - 1, limits) for index, each in enumerate(operands)]
+        inside = [_read(each, f"{path}.of[{index}]", levels_left - 1, limits) for index, each in enumerate(operands)]
         return tree.all_of(inside) if operator == "and" else tree.any_of(inside)
     if operator in ("not", "is_not_true"):
-        operand = _read(_fields(found, path, "of")[0], f"{path}.of", levels - 1, limits)
+        operand = _read(_fields(document, path, "of")[0], f"{path}.of", levels_left - 1, limits)
         return Not(operand) if operator == "not" else IsNotTrue(operand)
     try:
-        return _predicate(operator, found, path)
+        return _predicate(operator, document, path)
     except FilterError as error:
-        if error.reason.startswith("$"):
+        if error.reason.startswith("$"):  # it already has its path
             raise
         raise FilterError(f"{path}: {error.reason}", limit=error.limit) from error
 
 
-def _predicate(operator: object, found: Mapping[str, object], path: str) -> Tree:
+def _predicate(operator: object, document: Mapping[str, object], path: str) -> Tree:
     def fields(*keys: str) -> list[object]:
-        return _fields(found, path, *keys)
+        return _fields(document, path, *keys)
 
     if not isinstance(operator, str):
         raise FilterError("'op' must name an operator")
@@ -142,7 +142,7 @@ def _predicate(operator: object, found: Mapping[str, object], path: str) -> Tree
         return tree.member_of(attribute, values)
     makers: dict[str, tuple[Callable[..., Tree], tuple[str, ...]]] = {
         "between": (tree.between, ("attribute", "low", "high")),
-        "within": (tree.within_polygon, _POLYGON) if "area" in found else (tree.within, _BOX),
+        "within": (tree.within_polygon, _POLYGON) if "area" in document else (tree.within, _BOX),
         "near": (tree.near, _CIRCLE),
     }
     if operator not in makers:
@@ -151,12 +151,12 @@ def _predicate(operator: object, found: Mapping[str, object], path: str) -> Tree
     return make(*fields(*keys))
 
 
-def _fields(found: Mapping[str, object], path: str, *keys: str) -> list[object]:
+def _fields(document: Mapping[str, object], path: str, *keys: str) -> list[object]:
     """Return the values of `keys`. Raises FilterError if one is missing, or if there is an extra key besides "op"."""
     for key in keys:
-        if key not in found:
-            raise FilterError(f"{path}: {found['op']} needs {key!r}")
-    for key in found:
+        if key not in document:
+            raise FilterError(f"{path}: {document['op']} needs {key!r}")
+    for key in document:
         if key != "op" and key not in keys:
-            raise FilterError(f"{path}: {found['op']} takes no {key!r}")
-    return [found[key] for key in keys]
+            raise FilterError(f"{path}: {document['op']} takes no {key!r}")
+    return [document[key] for key in keys]

@@ -74,11 +74,11 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
         _check_size(text, limits)
     tokens: list[Token] = []
     add = tokens.append
-    for found in _TOKEN.finditer(text.rstrip(" \t\r\n")):
-        group = found.lastindex
+    for match in _TOKEN.finditer(text.rstrip(" \t\r\n")):
+        group = match.lastindex  # the numbered alternative of _TOKEN that has matched
         assert group is not None
-        value = found[group]
-        position = found.start(group) - (3 < group < 7)  # a string or quoted name starts at its quote
+        value = match[group]
+        position = match.start(group) - (3 < group < 7)  # a string or quoted name starts at its quote
         try:
             if group == 1:
                 word = _WORDS.get(value.lower())
@@ -137,7 +137,7 @@ def _checked_name(name: str, limits: FilterLimits) -> str:
 def _number(digits: str) -> int | float:
     if "." in digits or "e" in digits or "E" in digits:
         number = float(digits)
-        if number - number != 0:
+        if number - number != 0:  # true for an infinity
             raise FilterError("a number beyond the range of a double; NaN and infinities are refused")
         return number
     # Check the length first: int() is slow on thousands of digits, and raises ValueError beyond its own limit.

@@ -84,7 +84,7 @@ class _Expansion:
     def expand(self, node: Tree, outcome: int) -> list[Draft]:
         if isinstance(node, (And, Or)):
             expansions = [self.expand(operand, outcome) for operand in node.operands]
-            if isinstance(node, And) == (outcome in (_TRUE, _NOT_FALSE)):
+            if isinstance(node, And) == (outcome in (_TRUE, _NOT_FALSE)):  # all operands must have this outcome
                 return self._product(expansions)
             return self.within_limit([draft for expansion in expansions for draft in expansion])
         if isinstance(node, Not):
@@ -125,7 +125,7 @@ class _Expansion:
     def _merge(self, one: Draft, other: Draft) -> Draft | None:
         """Return the AND of two conjunctions as a new conjunction, or None if they contradict each other."""
         merged = one | other
-        if len(merged) == len(one) + len(other):
+        if len(merged) == len(one) + len(other):  # no attribute is tested by both
             return merged
         for attribute in one.keys() & other.keys():
             both = one[attribute] + other[attribute]

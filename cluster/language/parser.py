@@ -49,7 +49,7 @@ class Parser(Generic[Node]):
     """Whether the error for an invalid range or pattern points at its first literal instead of its operator."""
 
     def __init__(self, tokens: list[Token], limits: FilterLimits) -> None:
-        self.tokens = tokens
+        self.tokens = tokens  # each is (kind, value, position); see `lexer.py`
         self.at = 0  # index of the next token
         self.limits = limits
         self._predicates = 0
@@ -98,7 +98,7 @@ class Parser(Generic[Node]):
     def error(self, reason: str, *, found: bool = False) -> FilterError:
         """Return an error at the next token, quoting the token if `found` is set. A lexer error takes precedence."""
         kind, value, position = self.tokens[self.at]
-        if kind == "error":
+        if kind == "error":  # the lexer puts the exceeded limit, or 0, into the following token
             return FilterError(str(value), position=position, limit=int(self.tokens[self.at + 1][1]) or None)
         return FilterError(f"{reason}, found {self._quote(kind, value)}" if found else reason, position=position)
 
@@ -145,9 +145,8 @@ class Parser(Generic[Node]):
 
     def _accept_is_not_true(self) -> bool:
         words = self.tokens[self.at : self.at + 3]
-        if [kind for kind, _, _ in words] != ["is", "not", "literal"] or words[2][
-            1
-        ] != 1:  # 1 == True, so `is not 1` is accepted too
+        # The literal's value is compared with 1, which equals True, so `is not 1` is accepted too.
+        if [kind for kind, _, _ in words] != ["is", "not", "literal"] or words[2][1] != 1:
             return False
         self.at += 3
         return True
@@ -162,7 +161,7 @@ class Parser(Generic[Node]):
         if negated:
             self.at += 1
             kind, position = self.operator, self.position
-            if kind not in TESTS[2:]:
+            if kind not in TESTS[2:]:  # all but `is` and `not`
                 raise self.error(f"expected {', '.join(TESTS[2:-1])} or {TESTS[-1]} after not", found=True)
         self.at += 1
         try:
@@ -226,7 +225,7 @@ class Parser(Generic[Node]):
 
     def _has_area(self) -> bool:
         """Return whether the arguments of `within` that follow describe a polygon rather than a box."""
-        third = self.tokens[self.at + 5 : self.at + 7]
+        third = self.tokens[self.at + 5 : self.at + 7]  # the two tokens after `( name , name ,`
         if len(third) < 2:
             return False
         (kind, value, _), (following, _, _) = third

@@ -28,7 +28,7 @@ Ring = list[Point]
 Polygon = list[Ring]
 
 _BANDS_MAX = 64
-RELATIVE_ERROR = 4e-16
+RELATIVE_ERROR = 4e-16  # with UNDERFLOW, bounds the rounding error of the cross product in `side`
 UNDERFLOW = 1e-300
 
 _RING = r"\(([^()]*+)\)"

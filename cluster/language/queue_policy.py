@@ -80,19 +80,19 @@ def policy_of(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Policy:
             position=None if error.position is None else at + error.position,
             limit=error.limit,
         ) from error
-    found: str | None = None
-    for wanted, (kind, value, place) in zip(("attribute", ")", "end"), tokens, strict=False):
+    attribute: str | None = None
+    for expected_kind, (kind, value, place) in zip(("attribute", ")", "end"), tokens, strict=False):
         position = at + place
         if kind == "error":
             limit = tokens[-1][1]
             raise PolicyError(f"policy {name}: {value}", position=position, limit=int(limit) or None)
-        if wanted == "attribute":
+        if expected_kind == "attribute":
             if kind not in ("name", "quoted"):
                 hint = f" (put a keyword in backticks: `{kind}`)" if kind in KEYWORDS else ""
                 raise PolicyError(f"policy {name}: expected an attribute's name{hint}", position=position)
-            found = str(value)
-        elif kind != wanted:
-            expected = "the end" if wanted == "end" else repr(wanted)
+            attribute = str(value)
+        elif kind != expected_kind:
+            expected = "the end" if expected_kind == "end" else repr(expected_kind)
             raise PolicyError(f"policy {name}: expected {expected} after its attribute", position=position)
-    assert found is not None, "three tokens, the first of them a name"
-    return Policy(LATEST_PER_KEY, found)
+    assert attribute is not None, "three tokens, the first of them a name"
+    return Policy(LATEST_PER_KEY, attribute)

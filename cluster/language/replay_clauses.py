@@ -114,7 +114,7 @@ def time_us(moment: str, now_us: int, name: str = "since") -> int:
     if moment == NOW:
         return now_us
     try:
-        if moment[4:5] == "-":  # an ISO 8601 time starts with "YYYY-"
+        if _is_iso(moment):
             given = datetime.fromisoformat(moment)
             return round((given if given.tzinfo else given.replace(tzinfo=UTC)).timestamp() * 1e6)
         seconds = seconds_of(moment, name)
@@ -129,7 +129,11 @@ def time_us(moment: str, now_us: int, name: str = "since") -> int:
 
 def age_us(moment: str) -> int:
     """Return how far back a moment can reach. A fixed time has no limit, because it may be used much later."""
-    return 1 << 62 if moment[4:5] == "-" else -time_us(moment, 0)
+    return 1 << 62 if _is_iso(moment) else -time_us(moment, 0)
+
+
+def _is_iso(moment: str) -> bool:
+    return moment[4:5] == "-"  # an ISO 8601 time starts with "YYYY-"
 
 
 def _moment_text(moment: Moment, name: str) -> str:
@@ -144,13 +148,13 @@ def _canonical_moment(written: str, name: str, position: int | None = None) -> s
     if not written:
         return ""
     moment = written.strip("\"' ")
-    moment = moment.upper() if moment[4:5] == "-" else moment.lower()
+    moment = moment.upper() if _is_iso(moment) else moment.lower()
     try:
-        found_us = time_us(moment, 0, name)
-        if moment[4:5] == "-":
-            return iso_text(found_us)
+        moment_us = time_us(moment, 0, name)  # with 0 as now, a duration gives its negative length
+        if _is_iso(moment):
+            return iso_text(moment_us)
     except (ValueError, OverflowError) as error:
         raise FilterError(str(error), position=position) from None
     if moment == NOW or re.fullmatch(_DURATION, moment):
         return moment
-    return f"{-found_us / 1e6:f}".rstrip("0").rstrip(".") + "s"
+    return f"{-moment_us / 1e6:f}".rstrip("0").rstrip(".") + "s"

@@ -300,6 +300,7 @@ def attributes_of(tree: Tree) -> frozenset[str]:
 
 
 def measure(tree: Tree) -> tuple[int, int]:
+    """Return the number of predicates, and the depth as `walk` counts it."""
     predicates = depth = 0
     for node, level in walk(tree):
         depth = max(depth, level)

@@ -139,8 +139,13 @@ class Link:
         value, because it misses the updates while nobody there subscribes.
         """
         options = self.options
-        scope, retained, sends_all = _within(options.filter, options.topics), options.retained, options.sends_all
-        always = [scope] if sends_all else [] if retained is None else [all_of([scope, retained.tree])]
+        scope = _within(options.filter, options.topics)
+        retained, sends_all = options.retained, options.sends_all
+        always: list[Tree] = []  # what is forwarded even if nobody wants it
+        if sends_all:
+            always = [scope]
+        elif retained is not None:
+            always = [all_of([scope, retained.tree])]
         source = self._source(scope, always)
         destination = _LinkDestination(self.cluster)
 
@@ -166,7 +171,7 @@ class Link:
         route = self._route(lambda one: one if _may_cross(one, topics, self.cluster) else None, key_by_topic, is_back)
         client_id = self._mqtt_id("out", is_back)
         destination = MqttDestination(client_id, options.mqtt_version, self.cluster, options.session_s)
-        return Direction(source, destination, route, True)
+        return Direction(source, destination, route, sends_all=True)
 
     def from_mqtt(self, payloads: PayloadReader, epoch_us: int, *, is_back: bool = False) -> Direction:
         """Forward from an MQTT broker, except for the cluster's own readings. See `MqttSource` and `to_mqtt`."""
@@ -183,7 +188,7 @@ class Link:
         client_id = self._mqtt_id("in", is_back)
         source = MqttSource(client_id, options.mqtt_version, topics, payloads, options.session_s, epoch_us)
         destination = PublishingDestination(f"/link/from/{self._short_name}", compress=False, asks_interest=False)
-        return Direction(source, destination, self._route(select, stamp, is_back), True)
+        return Direction(source, destination, self._route(select, stamp, is_back), sends_all=True)
 
     def _route(
         self, select: Callable[[Reading], Reading | None], stamp: Callable[[Reading], None], is_back: bool = False
@@ -215,7 +220,7 @@ class Link:
 class _LinkSource(SubscribingSource):
     """Also holds the outbox to the user's permission, which the source reports at each login."""
 
-    permitted = None
+    permitted = None  # the user's receive permission as a normal form; None while it is unknown
 
     def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
         super()._handle(frame, uptime_us)

@@ -78,7 +78,7 @@ class _MqttEnd(End):
         self._login = login
         self._version = login.version
         self._reader = PacketReader(PACKET_BYTES, version=login.version)
-        self._granted = NO_PROPERTIES
+        self._granted = NO_PROPERTIES  # the limits and features in the broker's CONNACK
         self._keep_alive_us = self._heard_us = self._pinged_us = 0
 
     def connected(self, user: str, password: str, uptime_us: int) -> None:
@@ -152,8 +152,8 @@ class MqttSource(_MqttEnd, Source):
         self._topics = topics
         self._payloads = payloads
         self._epoch_us = epoch_us
-        self._unacknowledged: list[int] = []
-        self._bytes = self._request = 0
+        self._unacknowledged: list[int] = []  # the packet ids to acknowledge once `arrivals` is on disk
+        self._bytes = self._request = 0  # the size of `arrivals`, and the packet id of the latest SUBSCRIBE
         self.hides_retained = version < 5
 
     def _opened(self, connack: ConnackPacket) -> None:
@@ -240,7 +240,7 @@ class MqttDestination(_MqttEnd, Destination):
         """The sequence number, or the withdrawn key, of each unacknowledged message by packet id, oldest first."""
         self._withdrawals: deque[str] = deque()
         """The keys whose withdrawal waits for the broker's flow control."""
-        self._packet_id = self._sent = 0
+        self._packet_id = self._sent = 0  # the last packet id used, and the last sequence number sent
 
     def _opened(self, connack: ConnackPacket) -> None:
         self.knows_interest = True

@@ -43,16 +43,17 @@ CLOSE_MS = 1_000
 
 
 class Fence:
-    """Wraps a connection point's Role in a cluster with a store. It has no effect until the machines are known."""
+    """Wraps a connection point in a cluster with a store. It has no effect until the machines are known."""
 
     def __init__(self, role: SliceMember, config: Config) -> None:
         assert isinstance(role.machine, ConnectionPoint), f"{role.peer} has no clients"
         self._role = role
         self._parts = role.machine.parts
         self._lost_ms = config.timing.machine_lost_ms
-        self._witnesses: list[tuple[str, int]] = []
-        self._now_ms = self._confirmed_ms = self._store_ms = 0
-        self._holding_since_ms: int | None = None
+        self._witnesses: list[tuple[str, int]] = []  # the host and port at which each machine is probed
+        self._now_ms = 0
+        self._confirmed_ms = self._store_ms = 0  # the latest confirmation from either source, and from the store
+        self._holding_since_ms: int | None = None  # None while the fence is open
         self._held: list[Instruction] = []
         self._is_closed = False
         self.answered_ms = 0

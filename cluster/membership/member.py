@@ -108,12 +108,12 @@ class SliceMember:
         self._join = join
         self.measures = measures
         self._heartbeat_ms = config.timing.role_heartbeat_ms
-        self._reported_ms: int | None = None
+        self._reported_ms: int | None = None  # when the last heartbeat was sent
         self._view: View | None = None
         self._next: View | None = None
-        self._up: set[Peer] = set()
+        self._up: set[Peer] = set()  # the peers whose lane is connected
         self._dialled: dict[Peer, int] = {}  # the incarnation last dialled for each peer
-        self._missing: set[Peer] = set()
+        self._missing: set[Peer] = set()  # the peers whose lane `_answer` waits for
         self._answer: Installed | Prepared | None = None  # to send once all lanes are connected
         self._joined = False
         self._left = False
@@ -138,8 +138,7 @@ class SliceMember:
                     self._joined = True
                     # The coordinator may have restarted and missed the earlier Left.
                     left = [Send(COORDINATOR_PEER, Left())] if self._left else []
-                    # Join identifies this process, so it precedes anything that the state machine sends on the new
-                    # lane.
+                    # Join identifies this process, so it precedes whatever the state machine sends on the new lane.
                     return [Send(COORDINATOR_PEER, self._join), *left, *out]
                 if peer in self._missing:
                     self._missing.discard(peer)

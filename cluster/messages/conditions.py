@@ -77,7 +77,7 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     severity: str = ""
     first_receives: str = ""
     """The `receives` with which this generation began, once it has been edited without a restart; until then ""."""
-    place: str = "cluster"
+    place: str = "cluster"  # or "gateways", which then summarise their own readings for it
 
     @property
     def revision(self) -> str:
@@ -156,8 +156,8 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
 
     If `definition` has no name, the state is deleted in all rules.
     """
-    severity: str | None = None
-    if_revision: str | None = None
+    severity: str | None = None  # None keeps the present value, as does a `place` of None
+    if_revision: str | None = None  # refuse the change unless the condition still has this `Definition.revision`
     at_s: float = 0.0
     """The Unix time of the request."""
     place: str | None = None

@@ -86,7 +86,7 @@ class RecoveryStatus(TypedDict):
     phase: str
     replaced: list[str]
     waiting: list[str]
-    troubles: dict[str, str]
+    troubles: dict[str, str]  # why each failed start has failed, by slice
     for_ms: int
 
 
@@ -104,11 +104,11 @@ class ClusterStatus(TypedDict):
     epoch: int | None
     workers: int
     matcher_grid: MatcherGrid | None
-    lost: int
+    lost: int  # the number of unreachable slices
     sessions: int
     durable_sessions: int
     recovery: RecoveryStatus | None
-    recovered: int
+    recovered: int  # the number of completed recoveries; `recoveries` describes the latest
     recoveries: list[Document]
     operation: OperationStatus | None
     metrics_address: str | None
@@ -139,7 +139,7 @@ class QueryResult(TypedDict):
 class ClientList(QueryResult):
     total: int
     behind: int
-    holding: int
+    holding: int  # the clients that make publishers wait
     clients: list[Document]
 
 
@@ -169,10 +169,10 @@ class SubscriptionFacts(TypedDict):
     id: int
     number: int
     policy: str | None
-    wakes: bool
-    asked_us: int | None
-    change: int
-    confirmed: bool
+    wakes: bool  # whether it counts as interest in sources
+    asked_us: int | None  # when the client set its present filter, if that is known
+    change: int  # the number of its latest change
+    confirmed: bool  # whether the matchers have confirmed that change
     normal_form: str
     """The encoded filter without the user's permission, in Base64."""
     permission: str | None
@@ -180,12 +180,12 @@ class SubscriptionFacts(TypedDict):
     dropped_lately: dict[str, int]
     rule: NotRequired[str]
     context: NotRequired[Document]
-    context_us: NotRequired[int]
+    context_us: NotRequired[int]  # when the client last changed its `$name` values
 
 
 class NotificationFacts(TypedDict):
     state: Literal["waiting", "sent", "consumed", "dropped", "folded"]
-    taken_us: int
+    taken_us: int  # when the cluster accepted the publication
     numbers: list[int]
     """The client's subscriptions that the publication matched."""
     position: NotRequired[int]
@@ -200,14 +200,14 @@ class NotificationFacts(TypedDict):
 
 class SubscriberFacts(TypedDict):
     client_id: str
-    client: int
+    client: int  # the session's key
     connected: bool
-    reads: bool
-    credit: bool
+    reads: bool  # whether it is connected, and its write buffer is not full
+    credit: bool  # whether flow control allows another notification
     queued: int
     sent: int
     consumed: int
-    held_runs: int
+    held_runs: int  # the batches whose publishers wait for this client's queue
     moved: bool
     subscriptions: int
     subscription: SubscriptionFacts | None
@@ -215,10 +215,10 @@ class SubscriberFacts(TypedDict):
 
 
 class PublisherFacts(TypedDict, total=False):
-    published: int | None
-    acknowledged: int
+    published: int | None  # the last sequence number received, or None if there is none
+    acknowledged: int  # the last sequence number acknowledged
     taken_us: int
-    rejected: str
+    rejected: str  # why the publication was rejected
 
 
 class WhyFacts(TypedDict, total=False):

@@ -242,16 +242,16 @@ class Nodes(NamedTuple):
 class OutputCut(NamedTuple):
     """The result of CutOutput."""
 
-    token: int
+    token: int  # `CutOutput.token`
     offsets: Offsets | None
     """Where the committed logs end, or None if the log of a removed exit point is not committed yet."""
-    is_partial: bool = False
+    is_partial: bool = False  # whether some appended rows could not be committed, and lie beyond `offsets`
 
 
 class PastRead(NamedTuple):
     """The result of ReadPast. Each publisher's rows are in order."""
 
-    reader: int
+    reader: int  # `ReadPast.reader`
     batches: tuple[StoredRows, ...] = ()
     offsets: Offsets | None = None
     """Where to continue, or None if the read has failed."""

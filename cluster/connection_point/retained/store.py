@@ -13,6 +13,9 @@ publisher retransmits it after a crash. Handovers and withdrawals are also persi
 A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
 undecided publication, because that publication may yet be dropped.
 
+Two kinds of key occur here. The type `Key` is a publication's id. `RetainedEntry.key` and the arguments called `name`
+are replacing keys, whose *holder* is the decided publication. A *note* is an extra row on disk that stores `older`.
+
 A split message (`wire/split.py`) is stored as one publication, and is found by any of its readings.
 
 Expiry uses the Tick clock in memory and wall-clock time on disk. Changing the system clock during downtime shifts the
@@ -75,7 +78,7 @@ class RetainedEntry:
     """Whether the publication has been submitted to the journal."""
     key: str = ""
     """The key under which a newer publication replaces this one, such as an MQTT topic; "" for none."""
-    version: int = 0
+    version: int = 0  # under one replacing key, the highest version wins; 0 for none
     decided: bool = True
     """False while the connection points are still agreeing on the version of a publication that has a key."""
     is_final: bool = False
@@ -103,10 +106,10 @@ class RetainedStore:
         self._write = write
         self._entries: SortedDict[Key, RetainedEntry] = SortedDict()
         self._expiring: SortedList[tuple[int, Key]] = SortedList()
-        self._withdrawn: OrderedDict[Key, None] = OrderedDict()
+        self._withdrawn: OrderedDict[Key, None] = OrderedDict()  # the tombstones, oldest first
         self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
         self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
-        self._usage = Usage()
+        self._usage = Usage()  # of all entries, including the undecided ones
         self._decided_usage = Usage()
         self.index = RetainedIndex()
         self.unnoted: dict[Key, RetainedEntry] = {}
@@ -164,26 +167,26 @@ class RetainedStore:
         if key in self._entries or key in self._withdrawn:
             return None
         settings, usage, user = self._settings, self._usage, _sharer(key, entry)
-        # `kind` is set if the publisher is the cluster itself, which retains the results of its rules.
-        kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
-        sharer = user if login or kind else ""
+        # `result_kind` is set if the publisher is the cluster itself, which retains the results of its rules.
+        result_kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
+        sharer = user if login or result_kind else ""
         # A client's key may be in use at another connection point, which is not known yet. Such a publication is
         # admitted into the reserve, and `shortage` checks it again when the peers have replied.
         holder = self._holders.get(entry.key)
-        times = RESERVE if holder is not None or (entry.key and not kind) else 1
+        limit_factor = RESERVE if holder is not None or (entry.key and not result_kind) else 1
         # Each limit applies only if the publication can raise what it counts. Replacing one's own publication leaves
         # the user's count unchanged, replacing any leaves the total count unchanged, and only a larger one adds bytes.
         is_own = holder is not None and sharer_of(holder[0]) == user
-        if not is_own and (by_role := usage.user_shortage(user, user_most, times)):
+        if not is_own and (by_role := usage.user_shortage(user, user_most, limit_factor)):
             return by_role
         reason: str | None = None
         if holder is None:
-            for setting, fill in usage.result_fills(settings, user).items() if kind else ():
+            for setting, fill in usage.result_fills(settings, user).items() if result_kind else ():
                 if fill >= 1:
-                    reason = reason or f"the results of {kind} take a quarter of {setting}"
-            reason = reason or usage.count_shortage(settings, sharer, times)
+                    reason = reason or f"the results of {result_kind} take a quarter of {setting}"
+            reason = reason or usage.count_shortage(settings, sharer, limit_factor)
         if holder is None or entry.size > self._entries[holder].size:
-            reason = reason or usage.byte_shortage(settings, sharer, entry.size, times)
+            reason = reason or usage.byte_shortage(settings, sharer, entry.size, limit_factor)
         if reason is None:
             self._put(key, entry)
         else:
@@ -341,7 +344,7 @@ class RetainedStore:
         if holder is not None and holder != by and self._entries[holder].version < version:
             self.remove(holder)
         for key in list(self._undecided.get(name, ())):
-            if key[:2] == by[:2] and key[2] < by[2]:
+            if key[:2] == by[:2] and key[2] < by[2]:  # an earlier publication of the same publisher instance
                 self.remove(key)
                 self.followed.add(key)
             elif 0 < self._entries[key].version < version:  # it is being handed over
@@ -417,13 +420,13 @@ class RetainedStore:
     def _instances(self, publisher: str) -> list[int]:
         """Return the ids of a publisher's program runs (instances) that have publications in the store."""
         known: list[int] = []
-        after: Key = (publisher, -1, 0)
+        after: Key = (publisher, -1, 0)  # sorts before all of the publisher's ids
         while True:
             following: Key | None = next(self._entries.irange(after), None)
             if following is None or following[0] != publisher:
                 return known
             known.append(following[1])
-            after = (publisher, following[1] + 1, -1)
+            after = (publisher, following[1] + 1, -1)  # skip the rest of this instance
 
     def origins(self, prefix: str) -> list[tuple[str, int]]:
         """Return (publisher, instance) for all publishers whose name starts with the prefix."""

@@ -16,7 +16,7 @@ from cluster.rules.subscription import read_lifetime, with_start
 
 HEAP_SLACK = 64
 """The heap is rebuilt, to drop the entries of closed subscriptions, when it exceeds 2 * lifetimes + this number."""
-RETRY_US = 100_000
+RETRY_US = 100_000  # the wait before a deferred expiry is tried again
 
 
 @dataclass(slots=True, eq=False)
@@ -36,9 +36,9 @@ class Lifetimes:
     """The lifetimes of a connection point's subscriptions."""
 
     def __init__(self) -> None:
-        self._by_session: dict[int, dict[int, Lifetime]] = {}
+        self._by_session: dict[int, dict[int, Lifetime]] = {}  # by session key, then by subscription number
         self._count = 0
-        self._heap: list[tuple[int, int, Lifetime]] = []
+        self._heap: list[tuple[int, int, Lifetime]] = []  # (due time, tie-breaker, lifetime)
         self._order = count()
 
     def open(self, session: Session, number: int, text: str, now_us: int) -> str:
@@ -65,7 +65,9 @@ class Lifetimes:
         lifetime = self._get(session, number)
         if lifetime is None:
             return text
-        return "" if lifetime.is_over else text if read_lifetime(text)[1] else with_start(text, lifetime.start_us)
+        if lifetime.is_over:
+            return ""
+        return text if read_lifetime(text)[1] else with_start(text, lifetime.start_us)
 
     def close(self, session: Session, number: int) -> None:
         if self._get(session, number) is not None:

@@ -21,9 +21,9 @@ class RuleBudgets:
         self.limits = RuleLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
         self._settings = settings
-        self._is_doubled = False
-        self.rows = RuleBudget(settings.total_keys, settings.bytes)
-        self.backlogs = RuleBudget(1, settings.bytes)
+        self._is_doubled = False  # see `adjust`
+        self.rows = RuleBudget(settings.total_keys, settings.bytes)  # for rule state, which has a row per key
+        self.backlogs = RuleBudget(1, settings.bytes)  # for buffered readings, which count as bytes but not as keys
         """`rows` and `backlogs` are the totals of this connection point, which the sessions' budgets draw on."""
         self._budgets: dict[int, tuple[RuleBudget, RuleBudget]] = {}
         """For each session, the memory budgets for its rule state and for its backlogs."""

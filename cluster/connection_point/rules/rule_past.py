@@ -57,10 +57,9 @@ def _pass_outages(
     """
     results: list[RuleResult] = []
     passed_us = 0
-    while (
-        subscription.running_rule is not None and replay.outages and (end_us := next(iter(replay.outages))) <= time_us
-    ):
-        begin_us, passed_us = max(replay.outages.pop(end_us), passed_us), end_us
+    outages = replay.outages  # maps the end of each outage to its start
+    while subscription.running_rule is not None and outages and (end_us := next(iter(outages))) <= time_us:
+        begin_us, passed_us = max(outages.pop(end_us), passed_us), end_us
         results += _advance_past(rule_runner, subscription, replay, begin_us)
         subscription.running_rule.pause(begin_us, end_us, min(end_us - begin_us, rule_runner.reconnect_us))
         if subscription.recorder is not None:
@@ -86,7 +85,7 @@ def _push_past(
     rule_runner.store.changed(subscription)
     rule_runner.schedule(subscription)
     is_past = not replay.cursor.is_caught_up
-    if is_past and replay.past.is_warm and results:
+    if is_past and replay.past.is_warm and results:  # `warm` only builds state, so the past's results are discarded
         first, results = results[0].number, [one for one in results if one.what == "ended"]
         if subscription.running_rule is not None:
             subscription.running_rule.emitted = first - 1  # result numbers have no gaps

@@ -21,7 +21,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.rules.records import RuleRecord, RuleRecorder
 from cluster.rules.rows import RuleInput
 
-STATUS, BACKLOG, RETAINED = b"s", b"b", b"v"
+STATUS, BACKLOG, RETAINED = b"s", b"b", b"v"  # record keys; the last two are followed by an 8-byte index
 LISTENING_US = 5_000_000
 """How often the connection point records on disk that it is alive, while durable sessions have rules.
 
@@ -34,15 +34,13 @@ _arrival = msgspec.msgpack.Decoder(RuleInput).decode
 
 
 class RuleStore:
-    """Tracks which durable rules have changed, and supplies their writes to the journal. `count` is the number of
-    durable rules.
-    """
+    """Tracks which durable rules have changed, and supplies their writes to the journal."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
         self._changed: dict[RuleSubscription[Session], None] = {}
-        self.count = 0
-        self._listening_us = self._saved_us = 0
+        self.count = 0  # the number of durable rules
+        self._listening_us = self._saved_us = 0  # the latest heartbeat, and the latest one written
 
     def changed(self, subscription: RuleSubscription[Session]) -> None:
         """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
@@ -68,7 +66,7 @@ class RuleStore:
 
     def read(self, subscription: RuleSubscription[Session], records: list[RuleRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
-        own: list[RuleRecord] = []
+        rule_records: list[RuleRecord] = []
         backlogs = _backlogs(subscription)
         for key, part, data in records:
             if key == STATUS:
@@ -77,12 +75,12 @@ class RuleStore:
                 backlog.first = int.from_bytes(key[1:]) - len(backlog.readings)
                 backlog.add(_arrival(data))
             else:
-                own.append((key, part, data))
+                rule_records.append((key, part, data))
         for one in backlogs.values():
             one.saved = range(one.first, one.first + len(one.readings))
         if subscription.running_rule is not None:
             subscription.recorder = RuleRecorder(subscription.running_rule)
-            subscription.recorder.read(own)
+            subscription.recorder.read(rule_records)
 
     def gather(self) -> tuple[list[Write], None]:
         changed, self._changed = self._changed, {}
@@ -93,10 +91,7 @@ class RuleStore:
         return writes, None
 
     def on_disk(self, receipt: None) -> None:
-        """Do nothing when the journal reports that a write is on disk.
-
-        The session's queue, not this store, holds rule results back until then.
-        """
+        """Do nothing, because the session's queue holds rule results back until they are on disk."""
 
 
 def _changes(subscription: RuleSubscription[Session]) -> SaveRule:
@@ -111,6 +106,7 @@ def _changes(subscription: RuleSubscription[Session]) -> SaveRule:
     for kind, backlog in _backlogs(subscription).items():
         saved = backlog.saved
         if saved or backlog.readings:
+            # The buffer is a FIFO queue: delete the records that have left its front, and write those new at its end.
             places = backlog.saved = range(backlog.first, backlog.first + len(backlog.readings))
             removed += [kind + place.to_bytes(8) for place in range(saved.start, min(saved.stop, places.start))]
             newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)

@@ -68,11 +68,11 @@ class Backlog:
 class SkipNotice:
     """The next notice about the readings that one rule has skipped for one reason."""
 
-    count: int = 0
+    count: int = 0  # the readings skipped since the last notice
     detail: str = ""
     due_ms: int = 0
     """The earliest time at which the notice may be sent, on the monotonic clock."""
-    interval_ms: int = 0
+    interval_ms: int = 0  # the latest wait between notices, which doubles each time
     total: int = 0
     """The count including the notices that were already sent."""
 
@@ -102,7 +102,7 @@ class RuleStatus(msgspec.Struct, array_like=True):
 class MovedRule(msgspec.Struct, array_like=True):
     """A subscription's rule state, as sent to another connection point when its client migrates.
 
-    `running_rule` is the output of `RunningRule.encoded`, or empty if the rule has ended.
+    `rule_state` is the output of `RunningRule.encoded`, or empty if the rule has ended.
     """
 
     status: RuleStatus
@@ -141,7 +141,7 @@ class RuleSubscription(Generic[SessionT]):
     backlog: Backlog
     retained: Backlog
     """The retained messages found so far. The rule processes them when all have been found."""
-    taken: Taken
+    taken: Taken  # shared by all rules of the connection point
     failure: dict[str, Any] | None = None
     """The payload of the `ended` result, if the rule has failed."""
     awaits_retained: bool = False
@@ -150,8 +150,8 @@ class RuleSubscription(Generic[SessionT]):
     """Whether the rule state has yet to arrive from a migration's source. Readings wait in the backlog meanwhile."""
     due_us: int | None = None
     """When this rule's next timer is due, in microseconds. Timer heap entries with another time are stale."""
-    recorder: RuleRecorder | None = None
-    saved_status: bytes = b""
+    recorder: RuleRecorder | None = None  # turns a durable rule's changes into records on disk
+    saved_status: bytes = b""  # the encoded `RuleStatus` that was last written
     notices: dict[str, SkipNotice] = field(default_factory=dict)
     """The next notice for each reason to skip readings."""
     has_used: bool = False
@@ -210,7 +210,6 @@ class RuleSubscription(Generic[SessionT]):
             if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):
                 if isinstance(outcome, Skip):
                     return time_us, outcome
-                return time_us, self.running_rule.describe(
-                    outcome, now_us
-                ) if self.running_rule and outcome else "it has ended"
+                rule = self.running_rule
+                return time_us, (rule.describe(outcome, now_us) if rule and outcome else "it has ended")
         return None

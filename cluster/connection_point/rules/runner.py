@@ -122,10 +122,7 @@ class RuleRunner:
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
         self.forwarders = Forwarders(clock, membership, table, out, channel, self._confirm)
         self.away_since_us = 0
-        """When this connection point went down before its restart, in microseconds since 1970.
-
-        It is 0 once readings can arrive again.
-        """
+        """The wall-clock start of the outage before a restart; 0 once readings can arrive again."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -133,7 +130,7 @@ class RuleRunner:
         self._counters = counters
         settings = config.folding
         self.grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
-        self.reconnect_us = 1_000_000 * settings.reconnect_grace_s
+        self.reconnect_us = 1_000_000 * settings.reconnect_grace_s  # see `_end_outage`
         self.budgets = RuleBudgets(settings)
         self._limits = self.budgets.limits
         self.retained_fills: Callable[[], Iterable[tuple[str, float, str]]] = tuple
@@ -150,8 +147,8 @@ class RuleRunner:
         self._taken: Taken = deque(maxlen=REMEMBERED)
         self.active: dict[RuleSubscription[Session], None] | None = None
         """The rules that have run since their limits were last checked; None until the first check."""
-        self._pushed = 0
-        self._count = 0
+        self._pushed = 0  # the last tie-breaker used in `_due`
+        self._count = 0  # the number of subscriptions with a rule
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
@@ -185,7 +182,7 @@ class RuleRunner:
         self._follow_wall_clock()
         if session.connection is not None:
             if self.away_since_us:
-                self._end_pause()  # do this first, because the outage must not affect the new rule
+                self._end_outage()  # do this first, because the outage must not affect the new rule
             self.store.listens(self._clock.time_us)
         if session.rules_permission is None:
             self._record_permission(session)
@@ -366,11 +363,11 @@ class RuleRunner:
         rule_subscriptions = session.rule_subscriptions
         self._follow_wall_clock()
         numbers = columns.unpack(UINT32, chunk.numbers)
-        plain = [number not in rule_subscriptions for number in numbers]
-        if all(plain):
+        has_no_rule = [number not in rule_subscriptions for number in numbers]
+        if all(has_no_rule):
             return chunk, None
         results: list[Chunk] = []
-        first = at = 0
+        first_match = offset = 0
         for run, sequence, length, matches in zip(
             columns.unpack(UINT32, chunk.run),
             columns.unpack(UINT64, chunk.sequence),
@@ -378,10 +375,10 @@ class RuleRunner:
             columns.unpack(UINT32, chunk.matches),
             strict=True,
         ):
-            last, end = first + matches, at + length
-            payload = chunk.payload[at:end]
+            end_match, end = first_match + matches, offset + length
+            payload = chunk.payload[offset:end]
             arrival: RuleInput | None = None
-            for number in numbers[first:last]:
+            for number in numbers[first_match:end_match]:
                 subscription = rule_subscriptions.get(number)
                 if subscription is None:
                     continue
@@ -392,8 +389,8 @@ class RuleRunner:
                 emitted = self._apply(subscription, arrival, attributes)
                 if emitted:
                     results.append(result_chunk(self._counters, number, emitted))
-            first, at = last, end
-        rest = chunk.with_hits(np.array(plain)) if any(plain) else NOTHING
+            first_match, offset = end_match, end
+        rest = chunk.with_hits(np.array(has_no_rule)) if any(has_no_rule) else NOTHING
         return rest, joined(results) if results else None
 
     def take_retained(
@@ -446,7 +443,7 @@ class RuleRunner:
         if subscription.running_rule is None or rules.are_stopped:
             return []
         if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
-            return []
+            return []  # processed before the client migrated here
         if (
             rules.retained
             and (subscription.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained
@@ -484,19 +481,19 @@ class RuleRunner:
         ):
             return []  # it was matched before the condition's filter was edited
         if self.away_since_us:
-            self._end_pause()
+            self._end_outage()
         self._counters["folded"] += 1
         subscription.session.traffic.rule_inputs += 1
         if subscription.is_part:
             self._counters["folded_divided"] += 1
         now_us = self._clock.time_us
-        if running_rule.parsed.at is None:
+        if running_rule.parsed.at is None:  # the rule uses acceptance times, not event time
             now_us += CLOCKS_US
         elif is_retained:
             now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
         try:
-            never = self._private.get(publisher_of(subscription.session.client_id)) if self._private else None
-            if never is not None and never.withholds(attributes):
+            privacy = self._private.get(publisher_of(subscription.session.client_id)) if self._private else None
+            if privacy is not None and privacy.withholds(attributes):
                 running_rule.skips.add("private", REASONS["private"])
                 results = []
             else:
@@ -560,7 +557,7 @@ class RuleRunner:
         if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self.grace_us
         elif self.away_since_us:
-            self._end_pause()
+            self._end_outage()
         if not self.away_since_us:
             self.store.listens(self._clock.time_us)
         if self._clock.time_us < self._stopped_until_us:
@@ -571,7 +568,7 @@ class RuleRunner:
             due_us, _, subscription = heappop(self._due)
             rule = subscription.running_rule
             if rule is None or subscription.due_us != due_us:
-                continue
+                continue  # a stale heap entry
             subscription.due_us = None
             to_reschedule.append(subscription)
             if _is_behind(subscription):
@@ -602,7 +599,7 @@ class RuleRunner:
             self.push(subscription.session, subscription.number, results)
         self.schedule(subscription)
 
-    def _end_pause(self) -> None:
+    def _end_outage(self) -> None:
         """End the outage after a restart, and postpone the durable rules' timers by its length.
 
         Devices that retry with exponential backoff can take as long again to reconnect, so `silent` waits for that too.

@@ -37,6 +37,7 @@ class Output(list[Instruction]):
         connection = None if session.connection is None else self._connections.get(session.connection)
         if connection is None:
             return
+        # The journal batch with this session's unstored change, if any. Frames wait for it (`output_gate.py`).
         batch = session.durable is not None and self._journal.gated.get(session.durable.number)
         if batch and type(frame) not in PASSES and not is_stored:
             self._journal.when(batch, partial(self._release, session, connection.number, frame))

@@ -138,9 +138,9 @@ class PendingChanges:
         """For each subscription, the numbers of its in-flight changes, ascending."""
         self._early: set[int] = set()
         """Changes confirmed ahead of an older change of the same subscription. They wait, to keep replies in order."""
-        self._bytes = 0
+        self._bytes = 0  # the size of all changes in flight, including the gated ones
         self._gated: dict[int, int] = {}
-        """The size of each change that waits at the output gate, by change number."""
+        """The size of each change that waits at the output gate (`state/output_gate.py`), by change number."""
         self._gated_bytes = 0
         self._left: deque[tuple[ClientKey, deque[SubscriptionChange]]] = deque()
         """Ended sessions, each with its subscriptions that remain to be removed (at least one)."""

@@ -73,10 +73,8 @@ class FilterChecker:
             reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
             self._out.write(session, frames.Refused(frame.request, "context", reason, None, None))
             return CHECK_US
-        rule, merges = (
-            session.rule_subscriptions[frame.number].parsed if frame.number in session.rule_subscriptions else None,
-            Work.merges,
-        )
+        rule = session.rule_subscriptions[frame.number].parsed if frame.number in session.rule_subscriptions else None
+        merges_before = Work.merges
         if shared_name(form):  # that form selects the rule's results, so check the filter in the subscription's text
             with contextlib.suppress(FilterError):  # a client's own filter with `$names` can have the same form
                 filter, rule = read_subscription(session.spelling(frame.number), WIDEST_LIMITS)
@@ -86,7 +84,7 @@ class FilterChecker:
             self._answer()
         elif self._asked_ms is None:
             self._ask()
-        return CHECK_US + len(form) // 100 + MERGE_US * (Work.merges - merges)
+        return CHECK_US + len(form) // 100 + MERGE_US * (Work.merges - merges_before)
 
     def _ask(self) -> None:
         self._asked_ms = self._clock.now_ms

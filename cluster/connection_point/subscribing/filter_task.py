@@ -43,9 +43,7 @@ class ParsedSubscription(NamedTuple):
     """The filter part of the subscription's text, before any rule."""
     rule: ParsedRule | None = None
     normal_form: bytes = b""
-    """The encoded filter for the matchers; empty if it has `$names`, because it then depends on the client's
-    context.
-    """
+    """The encoded filter for the matchers; empty if it has `$names`, whose values depend on the client."""
     shared: Definition | None = None
     """The definition of a `shared` rule, which runs once for all subscribers. If set, `filter` is the whole text."""
     template: Tree | None = None
@@ -75,7 +73,7 @@ class FilterTask(NamedTuple):
                 template, form = read.tree, permitted_form(read, self.permission, limits)
         except FilterError as error:
             return ParsedSubscription(Work.merges - before, error)
-        return ParsedSubscription(Work.merges - before, None, filter, rule, form, None, template)
+        return ParsedSubscription(Work.merges - before, filter=filter, rule=rule, normal_form=form, template=template)
 
 
 class NormalisedTree(NamedTuple):
@@ -142,16 +140,14 @@ Result = TypeVar("Result", ParsedSubscription, NormalisedTree, ParsedDefinition)
 
 
 class FilterJob(Generic[Result]):
-    """A filter task with its cached result. `needs_worker` is set while an expensive task waits for the worker
-    process.
-    """
+    """A filter task with its cached result."""
 
     __slots__ = ("_is_counted", "needs_worker", "result", "task")
 
     def __init__(self, task: Task) -> None:
         self.task = task
         self.result: Result | None = None
-        self.needs_worker = False
+        self.needs_worker = False  # set while an expensive task waits for the worker process
         self._is_counted = False
 
     def peek(self) -> Result:

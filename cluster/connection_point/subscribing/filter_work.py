@@ -28,7 +28,7 @@ BURST_S: Final = 25
 A client opens all its subscriptions on connecting. At the default rate of 20 ms per second, this allows 10,000 typical
 filters at once.
 """
-COSTLY_US: Final = 1_000
+COSTLY_US: Final = 1_000  # the time per filter that is free for anonymous clients
 COSTLY_US_PER_S: Final = 50_000
 COSTLY_BURST_US: Final = 125_000
 """Microseconds of filter processing that anonymous clients may use in one burst: about ten of the largest filters."""
@@ -48,7 +48,7 @@ class FilterWork:
 
         A user can have several, because the user's login tokens may name roles with different limits.
         """
-        self._others = Bucket(COSTLY_BURST_US, 1000 * COSTLY_BURST_US / COSTLY_US_PER_S, 0)
+        self._others = Bucket(COSTLY_BURST_US, 1000 * COSTLY_BURST_US / COSTLY_US_PER_S, 0)  # for anonymous clients
         self._waiting: set[int] = set()
         """The connections whose next frame is throttled."""
 

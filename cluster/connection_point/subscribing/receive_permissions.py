@@ -202,9 +202,7 @@ class ReceivePermissions:
         self._report_if_applied()
 
     def _renew(self, session: Session, number: int) -> int:
-        """Update a subscription's normal form for the current permission. Return the bytes processed, as a cost
-        estimate.
-        """
+        """Update a subscription's normal form for the current permission. Return the bytes processed, as its cost."""
         held = session.subscriptions.held.get(number)
         if held is None or held.normal_form is None:
             # The subscription was closed, but its old normal form still matches until the removal is confirmed.
@@ -242,11 +240,11 @@ class ReceivePermissions:
                 return encode_normal(NOTHING)
         form = former
         try:
-            found = read_filter(spelling, self.limits)
-            form = encode_normal(found.normal_form)
-            return permitted_form(found, session.permission, self.limits)
+            parsed = read_filter(spelling, self.limits)
+            form = encode_normal(parsed.normal_form)
+            return permitted_form(parsed, session.permission, self.limits)
         except FilterError as error:
-            if form is not former and error.limit is None:
+            if form is not former and error.limit is None:  # the filter is valid, but the permission excludes it
                 return encode_normal(NOTHING)
         if session.guard is not None:
             session.guard.stays = True
@@ -261,10 +259,10 @@ class ReceivePermissions:
 
     def answered(self, change: int) -> None:
         """Handle the matchers' confirmation of a subscription change. Changes unrelated to permissions are ignored."""
-        found = self._in_flight.pop(change, None)
-        if found is None:
+        renewal = self._in_flight.pop(change, None)
+        if renewal is None:
             return
-        session, guard = found
+        session, guard = renewal
         if guard is not None:
             guard.unanswered -= 1
         self._check_renewed(session, guard)

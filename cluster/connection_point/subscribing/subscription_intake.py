@@ -58,7 +58,7 @@ class _AcceptedSubscription(NamedTuple):
     filter: str
     rule: ParsedRule | None
     normal_form: bytes
-    with_names: ContextFilter | None
+    with_names: ContextFilter | None  # set if the filter has `$name` variables
     policy: Policy
     stored_policy: str
     hint: str
@@ -96,7 +96,7 @@ class SubscriptionIntake:
         self._client_names = client_names
         self._drop_reports = drop_reports
         self._public_conditions = public_conditions
-        self._answered = answered
+        self._answered = answered  # receives the arrival time of each request that the matchers have confirmed
         self._filter_parsing = filter_parsing
         self._has_client_events = config.log.client_events
         self._log = RefusalLog(clock, out)
@@ -127,7 +127,7 @@ class SubscriptionIntake:
             cost += len(session.subscriptions.held) // 16
         job = self._filter_parsing.subscription(session, frame.filter)
         self._filter_parsing.forget(session.connection)
-        merges = Work.merges
+        merges_before = Work.merges
         try:
             self._check_count(session, frame.number)
             _check_initial(session, frame)
@@ -137,11 +137,11 @@ class SubscriptionIntake:
             self._check_quota(session, frame.number, len(accepted.normal_form))
         except RefusedError as error:
             self._refuse(session, frame.request, error)
-            return cost + MERGE_US * (Work.merges - merges)
+            return cost + MERGE_US * (Work.merges - merges_before)
         except FilterError as error:
             self._refuse(session, frame.request, error)
             self._counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
-            return cost + MERGE_US * (Work.merges - merges)
+            return cost + MERGE_US * (Work.merges - merges_before)
         self._replays.open(session, frame, replay)
         self._open(session, frame, accepted)
         if accepted.hint:
@@ -151,14 +151,12 @@ class SubscriptionIntake:
             self._changes.in_flight[session.subscriptions.held[frame.number].change].warning = warning
         elif NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
             cost += self._warn_of_withheld_results(session, frame.number, accepted.normal_form)
-        return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
+        return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges_before))
 
     def _warn_of_withheld_results(self, session: Session, number: int, normal_form: bytes) -> int:
-        """Warn if the user's role hides condition results that a new filter selects. Return the CPU time in
-        microseconds.
+        """Warn if the user's role hides condition results that a new filter selects. Return the CPU time in µs.
 
-        This is not an error, because the role or the condition may change, and readings may have a `condition`
-        attribute.
+        It is no error, because the role or the condition may change, and readings may have a `condition` attribute.
         """
         conditions = self._public_conditions
         warning = session.permission.results.warning(decode_normal(normal_form), conditions)
@@ -204,10 +202,9 @@ class SubscriptionIntake:
         policy = policy_of(queue_policy, limits)
         if not frame.wakes and stored_policy == queue_policy:
             stored_policy += PASSIVE
-        if not frame.wakes and self._table.is_mqtt(
-            session
-        ):  # it only stores the request for a wanted flag in the session
-            parsed = ParsedSubscription(0, None, frame.filter, None, encode_normal(NOTHING))
+        if not frame.wakes and self._table.is_mqtt(session):
+            # This subscription matches nothing. It only records that the client has asked for a source's wanted flag.
+            parsed = ParsedSubscription(merges=0, filter=frame.filter, normal_form=encode_normal(NOTHING))
         if parsed.error is not None:
             raise parsed.error
         if parsed.shared is not None and not session.knows_shared_rules:
@@ -275,9 +272,7 @@ class SubscriptionIntake:
         elif initial is not None:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
-        del subscriptions.held[
-            frame.number
-        ]  # last, because `PendingChanges.create` reads the filter's size from this entry
+        del subscriptions.held[frame.number]  # last, because `PendingChanges.create` reads the filter's size from it
 
     def _is_matched(self, session: Session, number: int) -> bool:
         """Return whether the matchers have an open subscription's current filter."""
@@ -307,14 +302,14 @@ class SubscriptionIntake:
         else:
             session.subscriptions.closing = session.subscriptions.closing or {}
             session.subscriptions.closing[number] = change.change
-        asked = self._changes.in_flight[change.change]
+        pending = self._changes.in_flight[change.change]
         assert session.connection is not None, "a request needs a connection"
         connection = self._table.connections[session.connection]
-        asked.asked_us = connection.now_us
+        pending.asked_us = connection.now_us
         if session.durable is not None:
-            asked.connection = session.connection
-        if asked.journal_batch and normal_form is not None:  # the client's next publication must meet the new filter
-            connection.publishes_after = asked.journal_batch
+            pending.connection = session.connection
+        if pending.journal_batch and normal_form is not None:  # the client's next publication must meet the new filter
+            connection.publishes_after = pending.journal_batch
         self._changes.send(session.access_point, [change])
 
     def changed(self, numbers: list[int]) -> None:
@@ -366,8 +361,7 @@ class SubscriptionIntake:
 
 
 def _check_initial(session: Session, frame: frames.Subscribe) -> None:
-    """Raise RefusedError if `initial` is unknown, or if an update of an open subscription requests retained
-    messages.
+    """Raise RefusedError if `initial` is unknown, or if a subscription's update asks for retained messages.
 
     A durable session may repeat the request, because the reply can be lost. It still receives them only once.
     """

@@ -69,7 +69,7 @@ class SummaryAudience:
                 pieces.append(payload)
             else:
                 summary = unpack(payload) if own_report else None
-                pieces.append(summary[1] if summary and summary[0] == own_report else b"")
+                pieces.append(summary[1] if summary and summary[0] == own_report else b"")  # (report id, payload)
         return _with_payloads(chunk, pieces)
 
     def _report_of(self, session: Session) -> str:
@@ -155,10 +155,11 @@ def _public_part(publisher: str, payload: bytes) -> bytes:
 
 
 def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bool:
+    """Return whether subscription `number` receives a publication that it matches. See the module docstring."""
     is_result = publisher.startswith(PUBLISHER_PREFIX)
     is_shared = publisher.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
     if session.is_condition:
-        return is_result and not is_shared if number == OF_RESULTS else not is_result
+        return (is_result and not is_shared) if number == OF_RESULTS else not is_result
     if not is_result:
         return True
     held = session.subscriptions.held.get(number)

@@ -90,12 +90,12 @@ class DivisionCut(msgspec.Struct, array_like=True):
     """What a donor stores until the new part is listed."""
 
     part: Part
-    receiver: int
-    handover: int
+    receiver: int  # the slot of the new part's connection point
+    handover: int  # identifies this attempt in the messages to and from the receiver
     session: bytes = b""
     """The new session's `SavedState`."""
-    marks: list[tuple[str, int, int]] = []
-    rule_state: bytes = b""
+    marks: list[tuple[str, int, int]] = []  # (publisher, instance, last sequence that `rule_state` includes)
+    rule_state: bytes = b""  # the state of the moved keys
 
 
 @dataclass(slots=True)
@@ -118,7 +118,7 @@ class _Division:
 
 
 def buckets_of(session: Session) -> int:
-    """Return the buckets whose keys a condition's session processes."""
+    """Return the bit mask of the hash buckets whose keys a condition's session processes."""
     buckets = next((buckets_in(held.policy) for held in session.subscription_texts.values()), None)
     return ALL_BUCKETS if buckets is None else buckets
 
@@ -235,14 +235,14 @@ class Divisions:
         if durable is None or client_id in self.pending or self._membership.recovering:
             return
         session = self._table.sessions[durable.number]
-        own, subscription = buckets_of(session), next(iter(session.rule_subscriptions.values()), None)
-        if generation_of(durable.instance) != proposal.generation or proposal.buckets & ~own:
+        owned, subscription = buckets_of(session), next(iter(session.rule_subscriptions.values()), None)
+        if generation_of(durable.instance) != proposal.generation or proposal.buckets & ~owned:
             return
         if subscription is None or subscription.running_rule is None or _is_replaying(subscription, or_behind=False):
             return
         keys = max(1, len(subscription.running_rule.rows), len(subscription.running_rule.clocks))
-        count = max(1, own.bit_count() * KEYS_AT_ONCE // keys)  # about this many buckets hold KEYS_AT_ONCE keys
-        part = Part(proposal.number, first_buckets(proposal.buckets, min(count, own.bit_count())), proposal.donor)
+        count = max(1, owned.bit_count() * KEYS_AT_ONCE // keys)  # about this many buckets hold KEYS_AT_ONCE keys
+        part = Part(proposal.number, first_buckets(proposal.buckets, min(count, owned.bit_count())), proposal.donor)
         cut = DivisionCut(part, proposal.slot, self._changes.number())
         division = self.pending[client_id] = _Division(subscription, cut)
         self._advance(division)
@@ -355,8 +355,8 @@ class Divisions:
 
     def received(self, answer: AboutHandover) -> bool:
         """Handle a receiver's reply, and return whether it belongs to a division."""
-        wanted = answer.handover, answer.client_id
-        division = next((one for one in self.pending.values() if (one.cut.handover, one.client_id) == wanted), None)
+        sought = answer.handover, answer.client_id
+        division = next((one for one in self.pending.values() if (one.cut.handover, one.client_id) == sought), None)
         if division is None:
             return False
         if answer.word == "held" and division.offer == "sent":
@@ -385,16 +385,16 @@ class Divisions:
         if subscription.running_rule is None:  # the condition was removed, or has lost its state
             self._drop(division)
         elif (definition := self._definition(subscription.session)) is None:
-            pass
+            pass  # the definition is obsolete or not known yet
         elif division.is_cut and any(one.number == cut.part.number for one in definition.parts):
             del self.pending[subscription.session.client_id]
-            subscription.is_dividing = False
+            subscription.is_dividing = False  # the new part is listed, which completes the division
             self._journal.write(SaveRule(subscription.session.as_durable.number, subscription.number, [RECORD_KEY], []))
         elif view is None or self._membership.recovering:
             pass
         elif cut.receiver not in view.connection_points and not division.is_cut:
             self._drop(division)
-        elif cut.receiver not in view.connection_points:
+        elif cut.receiver not in view.connection_points:  # the receiver has left after the cut, which cannot be undone
             self._out.append(Send(COORDINATOR_PEER, ConditionReport(definition.name, definition.generation, "lost")))
         elif division.stage == "taken":
             self._report(definition, "given", cut.part)

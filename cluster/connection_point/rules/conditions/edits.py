@@ -45,7 +45,7 @@ PERMISSIONS_KEPT = 8
 
 
 def receives_at(session: Session, definition: Definition, number: int) -> str:
-    """Return the receive permission under which a condition's session has computed the result `number`."""
+    """Return the receive permission under which a condition computed result `number` (NEVER: the latest)."""
     changes = [change for rule in session.rule_subscriptions.values() for change in rule.edits.permissions]
     if not changes:
         return definition.first_receives or definition.receives
@@ -89,7 +89,7 @@ class ConditionEdits:
         """
         subscription = next(iter(session.rule_subscriptions.values()), None)
         if subscription is None or subscription.running_rule is None or not definition.first_receives:
-            return True
+            return True  # no rule runs, or there has been no edit (only an edit sets `first_receives`)
         replay = session.subscriptions.replays.get(subscription.number)
         if replay is not None and not replay.is_live:
             return True  # the edit follows the replay, for which the changes of other conditions must not wait
@@ -104,9 +104,10 @@ class ConditionEdits:
                 raise RefusedError(f"an edit keeps the state of at most {KEYS_AT_ONCE:,} keys in each part")
             keys = self._converted.get(self._clock.now_ms, 0) + len(rule.rows)
             if keys > KEYS_AT_ONCE:
-                return False
+                return False  # this round's budget is used up, so the edit waits for a later round
             self._converted = {self._clock.now_ms: keys}
             subscription = self._apply(subscription, definition, filter, parsed)
+        # After a change of filter, every reading is rechecked until the matchers have confirmed the new one.
         if subscription.edits.recheck_until_us == NEVER:
             if session.subscriptions.unanswered:
                 return False

@@ -52,9 +52,9 @@ class AlarmEndings:
             return True
         # A result that is still being replaced is stored together with its successor.
         latest = {one.key: one.payload for one in self._store.of_instance(*origin)}
-        found = (ending_of(one, note, self._clock.time_us, self._attributes_max) for one in latest.values())
+        endings = (ending_of(one, note, self._clock.time_us, self._attributes_max) for one in latest.values())
         is_shared = origin[0].startswith(PUBLISHER_PREFIX + SHARED_PREFIX)
-        ends = [] if is_shared else [one for one in found if one is not None]
+        ends = [] if is_shared else [one for one in endings if one is not None]
         if ends and not may_publish:
             return False
         self._started_ms[origin] = self._clock.now_ms
@@ -64,8 +64,8 @@ class AlarmEndings:
     def _publish(self, origin: Key, ends: list[bytes], done: int) -> None:
         publisher, instance = origin[0], ending_instance(origin[1], self._membership.slot)
         if batch := ends[done : done + FRAME_RESULTS]:
-            following = partial(self._publish, origin, ends, done + len(batch))
-            self._publishers.report_results(publisher, instance, done + 1, batch, following)
+            publish_rest = partial(self._publish, origin, ends, done + len(batch))
+            self._publishers.report_results(publisher, instance, done + 1, batch, publish_rest)
         else:
             del self._started_ms[origin]
             self._store.remove_all(*origin)

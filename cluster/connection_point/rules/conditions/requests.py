@@ -35,8 +35,8 @@ RENEWALS_PER_LEASE: Final = 4
 
 @dataclass(slots=True)
 class AskedCondition:
-    request: int
-    message: ConditionRequest
+    request: int  # the client's request id
+    message: ConditionRequest  # as sent to the coordinator, with the number that `_ask` has assigned
     answer: ConditionAnswer | None = None
     """The coordinator's reply to a request to start a shared rule.
 
@@ -70,7 +70,7 @@ class ConditionRequests:
         self._due_ms = 0
         self._leased: dict[str, Definition] = {}
         """The shared rules that have subscribers here, by name."""
-        self._asked: dict[int, AskedCondition] = {}
+        self._asked: dict[int, AskedCondition] = {}  # by connection number
         self._connections: dict[int, int] = {}
         """The connection number for each pending message number."""
         self._last_number = 0
@@ -95,7 +95,7 @@ class ConditionRequests:
             if frame.action == "retire" and frame.number is not None:
                 definition = Definition(shared_name(session.subscriptions.held[frame.number].normal_form))
             details = frame.device, frame.severity, frame.if_revision, self._clock.time_us / 1e6, frame.place
-            request = ConditionRequest(0, frame.action, _of(definition, session.permission), *details)
+            request = ConditionRequest(0, frame.action, _with_user(definition, session.permission), *details)
             self._ask(connection, frame.request, request)
         cost = MERGE_US * merges
         connection.allowance -= REQUEST_US + self._filter_parsing.allowance_cost(cost)
@@ -111,11 +111,12 @@ class ConditionRequests:
         if asked is not None and asked.answer is None:
             return True
         if asked is not None and asked.message.definition.receives == session.permission.receives:
-            return False
+            return False  # answered; if the permission had changed meanwhile, another shared rule would be needed
         self.cancel(connection)
         definition = self._filter_parsing.subscription(session, frame.filter).peek().shared
         if definition is not None:
-            self._ask(connection, frame.request, ConditionRequest(0, "define", _of(definition, session.permission)))
+            request = ConditionRequest(0, "define", _with_user(definition, session.permission))
+            self._ask(connection, frame.request, request)
             self._filter_work.spend(connection, REQUEST_US)
         return definition is not None
 
@@ -132,9 +133,8 @@ class ConditionRequests:
         return bool(asked.answer.code)
 
     def tick(self) -> None:
-        if self._membership.view is not None and (
-            self._permissions.renewed_shared or self._clock.now_ms >= self._due_ms
-        ):
+        is_renewal_due = self._permissions.renewed_shared or self._clock.now_ms >= self._due_ms
+        if self._membership.view is not None and is_renewal_due:
             self._permissions.renewed_shared = False
             self._due_ms = self._clock.now_ms + self._renew_ms
             self._renew_leases()
@@ -146,7 +146,7 @@ class ConditionRequests:
             for session, number in self._table.shared_rules.subscribers(name):
                 definition = known.get(name) or self._definition_of(session, number)
                 if definition is not None and definition.name == name:
-                    self._leased[name] = _of(definition, session.permission)
+                    self._leased[name] = _with_user(definition, session.permission)
                     break
             request = ConditionRequest(0, "renew", self._leased.get(name, Definition(name)))
             self._out.append(Send(COORDINATOR_PEER, request))
@@ -194,7 +194,7 @@ def is_shared_subscription(session: Session, number: int) -> bool:
     return held is not None and bool(shared_name(held.normal_form))
 
 
-def _of(definition: Definition, permission: Permission) -> Definition:
+def _with_user(definition: Definition, permission: Permission) -> Definition:
     return replace(definition, user=permission.user, role=permission.role)
 
 

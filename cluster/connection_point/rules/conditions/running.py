@@ -51,7 +51,7 @@ from cluster.wire.results import PUBLISHER_PREFIX
 
 FIRST_CONNECTION: Final = -(1 << 40)
 """The internal clients that run conditions (named rules) get connection numbers below this value."""
-LOOK_MS: Final = 250
+LOOK_MS: Final = 250  # the interval of the periodic scan (`_look`)
 RECEIVE_WINDOW: Final = 256
 MAX_DELIVER: Final = 1 << 30
 """The maximum number of delivery attempts for a rule's result.
@@ -186,11 +186,13 @@ class RunningConditions:
                 counts[USED_GAUGE + definition.name] += subscription.has_used
                 for reason, notice in subscription.notices.items():
                     counts[f"{SKIPPED_GAUGE}{REASONS[reason]}:{definition.name}"] += notice.total
-        return dict(+counts) | {  # of a condition's parts, the one that has stalled longest comes last
-            STALLED_GAUGE + one.runner.definition.name: stalled_ms
-            for one in sorted(self._endpoints.values(), key=lambda one: -one.oldest[1])
-            if one.oldest[0] is not None and (stalled_ms := self._looked_ms - one.oldest[1])
-        }
+        gauges = dict(+counts)  # without the zeros
+        # The parts of a condition share one gauge, so the part that has stalled longest is written last.
+        for endpoint in sorted(self._endpoints.values(), key=lambda one: -one.oldest[1]):
+            oldest_result, since_ms = endpoint.oldest
+            if oldest_result is not None and (stalled_ms := self._looked_ms - since_ms):
+                gauges[STALLED_GAUGE + endpoint.runner.definition.name] = stalled_ms
+        return gauges
 
     def _sessions(self) -> Iterator[tuple[Session, Definition]]:
         """Yield the sessions here that run a current condition other than a shared rule, each with its definition."""
@@ -215,6 +217,7 @@ class RunningConditions:
         return False
 
     def _follow_edits(self) -> None:
+        # `all` would stop at the first session that must wait, and leave the others unedited.
         self._is_editing = False in [self._is_up_to_date(*one) for one in self._sessions()]
 
     def _connected(self) -> set[str]:

@@ -24,7 +24,7 @@ class MatcherBarrier:
         self._sessions = sessions
         self.former: View | None = None
         """The previous cluster view, kept after a change while publications routed by it may still be in flight."""
-        self._sent = 0
+        self._sent = 0  # the number of the latest barrier
         self._changes: list[int] = []
         """The no-op subscription changes of the latest barrier that the matchers have not confirmed."""
         self._nobody: int | None = None
@@ -40,7 +40,8 @@ class MatcherBarrier:
             self._changes.pop()
         if barrier > self._sent and not self._changes:
             self._send()
-        return barrier <= self._sent - bool(self._changes)
+        last_confirmed = self._sent - 1 if self._changes else self._sent
+        return barrier <= last_confirmed
 
     def _send(self) -> None:
         views = [view for view in (self.former, self._membership.view, self._membership.next) if view is not None]

@@ -34,9 +34,7 @@ from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 
 REMEMBERED = 10_000
-"""Number of deliveries tracked per client to deduplicate retained messages after context changes; about 250 bytes
-each.
-"""
+"""Deliveries tracked per client, to deduplicate retained messages after context changes; about 250 bytes each."""
 
 _decode_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
@@ -45,8 +43,8 @@ _decode_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 class SharedPredicate:
     """A predicate with context variables, shared by all of a client's subscriptions that contain it."""
 
-    open: OpenPredicate
-    names: tuple[str, ...]
+    open: OpenPredicate  # the predicate as written, with its variables
+    names: tuple[str, ...]  # the variables that it uses
     exact: Tree
     """The predicate with the current values."""
     filed: Tree
@@ -56,9 +54,7 @@ class SharedPredicate:
 
 
 class Filing:
-    """A filter with its variables substituted, for the matchers to index. It caches its normal form for one
-    permission.
-    """
+    """A filter with values for its variables, for the matchers to index (*file*). Caches its last normal form."""
 
     __slots__ = ("_job", "_tree")
 
@@ -158,7 +154,7 @@ class ContextFilters:
         A filter stays here after an update removes its variables, because matches of its widened earlier form may still
         arrive.
         """
-        self.predicates: dict[str, SharedPredicate] = {}
+        self.predicates: dict[str, SharedPredicate] = {}  # by the `repr` of their open form
         self.changes: deque[int] = deque()
         """The numbers of the filter updates that the matchers may not have confirmed yet, ascending."""
         self.changed_us = 0
@@ -214,14 +210,14 @@ class ContextFilters:
 
     def _filter_of(self, template: Tree, *, slack: bool) -> ContextFilter:
         filter = ContextFilter(template, [])
-        own: dict[str, SharedPredicate] = {}
-        for one in open_predicates(template):
-            key = repr(one)
-            shared = self.predicates.get(key) or own.get(key)
+        created: dict[str, SharedPredicate] = {}
+        for predicate in open_predicates(template):
+            key = repr(predicate)
+            shared = self.predicates.get(key) or created.get(key)
             if shared is None:
-                exact = one.bound(self._context)
-                filed = with_slack(exact, widens=one.widens) if slack else exact
-                shared = own[key] = SharedPredicate(one, names_of(one.predicate), exact, filed)
+                exact = predicate.bound(self._context)
+                filed = with_slack(exact, widens=predicate.widens) if slack else exact
+                shared = created[key] = SharedPredicate(predicate, names_of(predicate.predicate), exact, filed)
             filter.predicates.append(shared)
         filter.filings.append(filter.filing({}))
         return filter
@@ -282,29 +278,29 @@ class ContextFilters:
         if self.by_number.keys().isdisjoint(numbers):
             return chunk
         runs: dict[tuple[str, int, int], int] = {}
-        of_run, sequences, payloads, matches, kept = [], [], [], [], []
+        run_indexes, sequences, payloads, matches, kept = [], [], [], [], []
         first = 0
-        for place, sequence, payload, count in zip(
+        for run_index, sequence, payload, count in zip(
             columns.unpack(UINT32, chunk.run),
             columns.unpack(UINT64, chunk.sequence),
             columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
             columns.unpack(UINT32, chunk.matches),
             strict=True,
         ):
-            run = chunk.runs[place]
+            run = chunk.runs[run_index]  # (publisher, instance, acceptance time)
             hits = self._matching(numbers[first : first + count], run[2], payload)
             first += count
             if hits:
                 for number in self.wants_retained.intersection(hits):
                     self._remember((number, run[0], run[1], sequence))
-                of_run.append(runs.setdefault(run, len(runs)))
+                run_indexes.append(runs.setdefault(run, len(runs)))
                 sequences.append(sequence)
                 payloads.append(payload)
                 matches.append(len(hits))
                 kept += hits
         return Chunk(
             list(runs),
-            columns.pack(UINT32, of_run),
+            columns.pack(UINT32, run_indexes),
             columns.pack(UINT64, sequences),
             columns.pack(UINT32, list(map(len, payloads))),
             columns.pack(UINT32, matches),

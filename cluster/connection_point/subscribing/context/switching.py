@@ -50,7 +50,7 @@ from cluster.messages import Again
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Done, Refused, SetContext
 
-WAIT = 0
+WAIT = 0  # yielded instead of a cost, to end the client's turn
 REQUEST_US, BIND_US, FILE_US = 20, 10, 20
 """Estimated CPU times, in microseconds, of the steps that apply new `$name` values.
 
@@ -78,15 +78,12 @@ class ContextRequests:
 
 @dataclass(slots=True)
 class ContextChange:
-    """A validated update of a client's `$name` variables, ready to be applied.
+    """A validated update of a client's `$name` variables, ready to be applied."""
 
-    It holds the new values, the changed predicates, and the filters to reindex by subscription number.
-    """
-
-    context: dict[str, Scalar]
-    exact: dict[SharedPredicate, Tree] = field(default_factory=dict)
-    filed: dict[SharedPredicate, Tree] = field(default_factory=dict)
-    filings: dict[int, Filing] = field(default_factory=dict)
+    context: dict[str, Scalar]  # the new values
+    exact: dict[SharedPredicate, Tree] = field(default_factory=dict)  # the affected predicates, with those values
+    filed: dict[SharedPredicate, Tree] = field(default_factory=dict)  # new padded forms, where the old ones do not fit
+    filings: dict[int, Filing] = field(default_factory=dict)  # the filters to reindex, by subscription number
 
 
 class ContextSwitching:
@@ -136,9 +133,7 @@ class ContextSwitching:
         return any(self._filter_parsing.must_wait(session, job, parsed.filter) for job in jobs)
 
     def read(self, session: Session, number: int, parsed: ParsedSubscription) -> ContextFilter | None:
-        """Validate and return a subscription's filter for `open`; None if it does not use variables. Raises
-        FilterError.
-        """
+        """Validate a subscription's filter for `open`. Return None if it has no variables. Raises FilterError."""
         template = _template_of(session, number, parsed)
         return None if template is None else _filters_of(session).checked(template, session.permission, self._limits)
 
@@ -268,10 +263,10 @@ class ContextSwitching:
         for frame in frames:
             new = changed_context({} if frame.whole else new, frame.values)
             yield 1 + len(frame.values)
-        names = {name for name in old | new if repr(old.get(name)) != repr(new.get(name))}
+        names = {name for name in old | new if repr(old.get(name)) != repr(new.get(name))}  # `==` equates 1 and True
         change = ContextChange(new)
         held = session.subscriptions.held
-        number = 0
+        number = 0  # the subscription that an error names
         try:
             for one in list(filters.predicates.values()):
                 if names.isdisjoint(one.names) or not one.users:
